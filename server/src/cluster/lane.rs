@@ -24,6 +24,7 @@ use std::collections::VecDeque;
 
 use hashbrown::HashMap;
 use velodrome_engine::LongValue;
+use velodrome_ids::{LogId, ShardId};
 use velodrome_net::ConnId;
 
 use crate::cluster::links::{frame_header, write_frame};
@@ -33,15 +34,14 @@ use crate::mail::batch::{
     BatchEntry, ForwardedRequest, Message, MessageBatch, OpKind, Ticket, TransactionBatch,
 };
 use crate::mail::distributed::RemoteStep;
-use crate::mail::groups::SHARED_LOG;
 use crate::mail::replication::GroupMessage;
 use crate::session::wire::Wire;
 
 /// The destination core in the header of a frame that carries a chunk.
-pub(crate) const CHUNK: u16 = u16::MAX;
+pub(crate) const CHUNK: ShardId = ShardId::new(u16::MAX);
 
-/// An ordered stream: the replication messages of one group, or `None` for pub/sub.
-type Stream = Option<u16>;
+/// An ordered stream: the replication messages of one log, or `None` for pub/sub.
+type Stream = Option<LogId>;
 
 const PUBSUB: Stream = None;
 
@@ -74,14 +74,14 @@ pub(crate) struct BulkLane {
 struct Frame {
     transfers: Transfers,
     /// The receiving core.
-    to: u16,
+    to: ShardId,
     bytes: Pieces,
     reply_bytes: usize,
 }
 
 impl Frame {
     /// Appends the next slice to `out` in its own frame. Returns false if no slices are left.
-    fn write_slice(&mut self, from: u16, chunk_bytes: usize, out: &mut Vec<u8>) -> bool {
+    fn write_slice(&mut self, from: ShardId, chunk_bytes: usize, out: &mut Vec<u8>) -> bool {
         let Some(slice) = self.transfers.next_slice(chunk_bytes) else { return false };
         let mut batch = MessageBatch::default();
         batch.push_message(Message::Slice(slice));
@@ -117,7 +117,7 @@ impl BulkLane {
         self.reply_bytes
     }
 
-    /// The same without the frame that is being sent.
+    /// The bytes of replies to clients in the frames whose sending has not begun.
     pub(crate) fn waiting_reply_bytes(&self) -> usize {
         self.reply_bytes - self.frames.front().map_or(0, |frame| frame.reply_bytes)
     }
@@ -127,7 +127,7 @@ impl BulkLane {
         &mut self,
         transfers: Transfers,
         large: &mut MessageBatch,
-        (to, from): (u16, u16),
+        (to, from): (ShardId, ShardId),
     ) {
         let bytes = Pieces::new(large, |len| frame_header(len, to, from));
         self.bytes += bytes.len() + transfers.replies_len();
@@ -143,8 +143,10 @@ impl BulkLane {
         if !self.needs_split(batch) {
             return None;
         }
-        let (mut all, mut large) = (std::mem::take(batch), MessageBatch::default());
-        let (mut at, next) = (0, self.frames_sent + self.frames.len() as u64);
+        let mut all = std::mem::take(batch);
+        let mut large = MessageBatch::default();
+        let mut at = 0;
+        let next = self.frames_sent + self.frames.len() as u64;
         let chunk_bytes = self.chunk_bytes;
         while let Some(entry) = all.entries.pop_front() {
             match entry {
@@ -214,7 +216,8 @@ impl BulkLane {
     /// are rare and harmless.
     fn needs_split(&self, batch: &MessageBatch) -> bool {
         let MessageBatch { args, reply_bytes, entries, requests, reply_spans, .. } = batch;
-        let (mut start, may_be_large) = (0, reply_bytes.len() >= self.chunk_bytes);
+        let mut start = 0;
+        let may_be_large = reply_bytes.len() >= self.chunk_bytes;
         let mut is_large = |end: u32| {
             let len = end - std::mem::replace(&mut start, end);
             len as usize >= self.chunk_bytes
@@ -240,10 +243,10 @@ impl BulkLane {
 
     /// Whether a replication message must use the bulk lane: it is large, or would otherwise
     /// overtake an earlier one of its group.
-    fn accepts_group_message(&self, (group, group_message): &GroupMessage) -> bool {
+    fn accepts_group_message(&self, (log, group_message): &GroupMessage) -> bool {
         // An entry of the shared log has a whole turn's changes.
-        let chunks = if *group == SHARED_LOG { 4 } else { 1 };
-        group_message.bytes() >= chunks * self.chunk_bytes || self.is_queued(Some(*group))
+        let chunks = if *log == LogId::SHARED { 4 } else { 1 };
+        group_message.bytes() >= chunks * self.chunk_bytes || self.is_queued(Some(*log))
     }
 
     /// Whether a message other than replication traffic must use the lane. Most kinds are small and
@@ -263,8 +266,8 @@ impl BulkLane {
         len >= self.chunk_bytes
     }
 
-    /// The groups that have replication messages in the lane.
-    pub(crate) fn groups(&self) -> impl Iterator<Item = u16> + '_ {
+    /// The replication logs that have messages in the lane.
+    pub(crate) fn logs(&self) -> impl Iterator<Item = LogId> + '_ {
         let is_queued_last = |(_, last): &(&Stream, &u64)| **last >= self.frames_sent;
         self.last_frame.iter().filter(is_queued_last).filter_map(|(stream, _)| *stream)
     }
@@ -280,7 +283,7 @@ impl BulkLane {
     pub(crate) fn send(
         &mut self,
         conn: ConnId,
-        from: u16,
+        from: ShardId,
         wire: &mut impl Wire,
         mut release: impl FnMut(LongValue),
     ) -> usize {

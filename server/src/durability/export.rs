@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::channel;
 
 use velodrome_acl::new_secret;
+use velodrome_ids::ShardId;
 use velodrome_process::failure::Failure;
 
 use crate::limits::{EXPORTS_MAX, LOADING_POLL_INTERVAL};
@@ -25,7 +26,7 @@ static RUNNING: AtomicUsize = AtomicUsize::new(0);
 /// The connection that gets an export.
 pub(crate) struct Export {
     pub(crate) mailboxes: Arc<Mailboxes>,
-    pub(crate) shard: u16,
+    pub(crate) shard: ShardId,
     pub(crate) ticket: Ticket,
     pub(crate) client: u64,
 }
@@ -55,8 +56,8 @@ impl Export {
     fn run(&mut self) -> Result<Vec<u8>, Failure> {
         // It would otherwise compete with the shard whose CPU it has inherited.
         velodrome_tuning::unpin_current_thread().map_err(|error| error.to_string())?;
-        let (mark, (ours, theirs)) =
-            (new_secret(MARK_LEN)?, UnixStream::pair().map_err(|error| error.to_string())?);
+        let mark = new_secret(MARK_LEN)?;
+        let (ours, theirs) = UnixStream::pair().map_err(|error| error.to_string())?;
         self.notify(ShardEvent::Client(theirs.into()));
         self.write_all(format!("$EOF:{mark}\r\n").as_bytes()).map_err(|error| error.to_string())?;
         let keys = velodrome_cli::export_rdb(ours, self)?;

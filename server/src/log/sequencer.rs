@@ -10,6 +10,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use velodrome_atomics::ShardSet;
+use velodrome_ids::ShardId;
 
 use crate::durability::aof::Aof;
 use crate::limits::{MERGED_ENTRY_BYTES_MAX, UNCONFIRMED_BYTES_MAX};
@@ -51,7 +52,8 @@ impl Sequencer {
 
     /// Reads the records so far, up to the first that is unfinished.
     pub(super) fn read(&mut self) {
-        let (first, last) = (self.reader.offset(), self.ring.last_offset());
+        let first = self.reader.offset();
+        let last = self.ring.last_offset();
         while let before = self.reader.offset()
             && before < last
             && let Some(record) = self.reader.next(&self.ring, &mut self.flat)
@@ -78,7 +80,7 @@ impl Sequencer {
         self.queue_merged(self.reader.offset());
     }
 
-    fn merge(&mut self, shard: u16, waits: Waits) {
+    fn merge(&mut self, shard: ShardId, waits: Waits) {
         self.merger.add(&self.flat, self.aof.as_deref());
         self.add_waits(shard, waits);
         if self.merger.flat_len() >= MERGED_ENTRY_BYTES_MAX {
@@ -86,7 +88,7 @@ impl Sequencer {
         }
     }
 
-    fn add_waits(&mut self, shard: u16, waits: Waits) {
+    fn add_waits(&mut self, shard: ShardId, waits: Waits) {
         self.waits.0.merge(waits);
         if waits.needs_replicas() {
             self.waits.1.insert(shard);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use velodrome_collections::Kind;
 use velodrome_engine::{Change as EngineChange, Effect, LongValue, ValueRef};
+use velodrome_ids::LogId;
 use velodrome_ring::replication::{Message, Weight};
 
 use crate::limits::SLICED_VALUE_BYTES;
@@ -123,7 +124,8 @@ impl Change {
 
     fn join<'a>(header: Option<&[u8]>, parts: impl Iterator<Item = &'a Change> + Clone) -> Self {
         if parts.clone().any(|part| part.large().is_some()) {
-            let (header, parts) = (header.map(Box::from), parts.cloned().collect());
+            let header = header.map(Box::from);
+            let parts = parts.cloned().collect();
             return Self::Large(Arc::new(Large::Parts { header, parts }));
         }
         let mut bytes = Vec::with_capacity(joined_len(header, parts.clone()));
@@ -476,7 +478,7 @@ pub(crate) struct Slice {
 }
 
 /// A replication message and the group that it belongs to.
-pub(crate) type GroupMessage = (u16, Message<Change>);
+pub(crate) type GroupMessage = (LogId, Message<Change>);
 
 #[cfg(test)]
 mod tests {
@@ -484,13 +486,14 @@ mod tests {
 
     use velodrome_collections::{Collection, Row, flat};
     use velodrome_engine::{Change as What, LargeValue, Version};
+    use velodrome_ids::Slot;
 
     use super::*;
 
     #[test]
     fn compound_change_yields_its_effects_in_order() {
         let written = |key, expires_at_ms: u64| Effect {
-            slot: 1,
+            slot: Slot::new(1),
             db: 0,
             version: Version(7),
             change: What::Written {
@@ -525,7 +528,10 @@ mod tests {
         let write = |value, tag| {
             let expires_at_ms = NonZeroU64::new(500);
             let change = What::Written { key: b"l", value, expires_at_ms, client_flags: 0, tag };
-            Change::of(&Effect { slot: 1, db: 0, version: Version(7), change }, &mut Vec::new())
+            Change::of(
+                &Effect { slot: Slot::new(1), db: 0, version: Version(7), change },
+                &mut Vec::new(),
+            )
         };
         let list = write(ValueRef::Collection(&collection), Kind::List.tag());
         let parts =
@@ -547,7 +553,8 @@ mod tests {
         ] {
             let whole = Change::Bytes(change.as_bytes().into());
             assert_eq!(change.encoded_len(), whole.encoded_len());
-            let (mut values, mut flags) = (Vec::new(), Vec::new());
+            let mut values = Vec::new();
+            let mut flags = Vec::new();
             change.detach(&mut |_, value, is_recorded| {
                 values.push(value.clone());
                 flags.push(is_recorded);

@@ -13,6 +13,7 @@ use std::time::SystemTime;
 
 use velodrome_cli::{BACKUP_FILE, DataFile};
 use velodrome_config::Config;
+use velodrome_ids::ShardId;
 use velodrome_process::failure::{Failure, STOPPED, UNUSABLE};
 use velodrome_storage::disk::{AOF, END, SNAPSHOT, first_frame_of};
 
@@ -67,7 +68,8 @@ pub(super) fn load(
     snapshots: &Snapshots,
     is_stopped: &mut dyn FnMut() -> bool,
 ) -> Result<(), Failure> {
-    let (marker, shown) = (directory.join(MARKER), path.display());
+    let marker = directory.join(MARKER);
+    let shown = path.display();
     let unusable =
         |error: io::Error| Failure::new(UNUSABLE, format!("cannot load {shown}: {error}"));
     let sync_directory = || File::open(directory)?.sync_all();
@@ -82,7 +84,7 @@ pub(super) fn load(
 
     let (ours, theirs) = UnixStream::pair().map_err(unusable)?;
     mailboxes
-        .notify(0, ShardEvent::Importer(theirs.into()))
+        .notify(ShardId::FIRST, ShardEvent::Importer(theirs.into()))
         .map_err(|_| unusable(io::ErrorKind::ResourceBusy.into()))?;
     let summary = velodrome_cli::import_files(ours, path, is_stopped).map_err(|Failure { code, text }| match code {
         STOPPED => Failure::new(code, text),

@@ -14,6 +14,7 @@ use crossbeam_utils::sync::WaitGroup;
 use velodrome_control::status::WAITING;
 use velodrome_control::{ControlEvent, ControlHandle, ControlRequest, Operation};
 use velodrome_engine::trim_spare_mappings;
+use velodrome_ids::ShardId;
 use velodrome_net::{CloseReason, ConnId, Driver, Event, Wait, mono_ns};
 use velodrome_process::clock::Clock;
 use velodrome_process::failure::Failure;
@@ -133,7 +134,8 @@ impl Turn<Driver> {
         let has_siblings = self.shard.env.node_state.shard_count() > 1;
         lazy_free::enable();
         while !self.stopped() {
-            let (has_work, may_spin) = (self.has_work(), self.shard.awaits_other_shards());
+            let has_work = self.has_work();
+            let may_spin = self.shard.awaits_other_shards();
             if has_siblings {
                 self.lend_store();
             }
@@ -467,7 +469,7 @@ impl<W: Wire> Turn<W> {
         }
         let listener_kind = ListenerKind::of_listener(listener);
         let connections = &self.shard.env.node_state.connections;
-        let shards = 0..self.shard.env.node_state.shard_count() as u16;
+        let shards = ShardId::all(self.shard.env.node_state.shard_count());
         let open: usize = shards.map(|shard| connections.of(shard)).sum();
         if open >= self.shard.env.config.maxclients {
             self.shard.worker.clients_mut().rejected += 1;
@@ -629,14 +631,18 @@ impl<W: Wire> Turn<W> {
     /// Submits an administrative operation to the control thread or, on a standalone node, as a
     /// blocking task, since it may write to disk.
     fn submit_operation(&self, ticket: Option<Ticket>, operation: Operation) {
-        let (shard, mailboxes) = (self.shard.env.id, self.mailboxes.clone());
+        let shard = self.shard.env.id;
+        let mailboxes = self.mailboxes.clone();
         let is_flush = matches!(operation, Operation::ChangeScripts(ProgramEdit::FlushScripts, _));
         let flushed = is_flush.then(|| self.shard.env.node_state.clone());
         let on_done = move |outcome| {
             flushed.iter().for_each(|node_state| node_state.scripts.finish_flush());
             if let Some(ticket) = ticket {
                 if mailboxes.notify(shard, ShardEvent::Reply { ticket, outcome }).is_err() {
-                    tracing::error!(shard, "dropped an admin reply: the event queue is full");
+                    tracing::error!(
+                        shard = shard.number(),
+                        "dropped an admin reply: the event queue is full"
+                    );
                 }
             } else if let Err(reason) = outcome {
                 tracing::info!(reason, "cannot persist scripts");
@@ -723,7 +729,8 @@ impl<W: Wire> Turn<W> {
     /// Tells a node that is about to stop that no write is in progress here.
     fn answer_quiescence(&mut self) {
         let Some(round) = self.quiescence_round else { return };
-        let (id, snapshots) = (self.shard.env.id, self.shard.env.node_state.snapshots.clone());
+        let id = self.shard.env.id;
+        let snapshots = self.shard.env.node_state.snapshots.clone();
         let quiescence = snapshots.as_ref().expect("they have called the round").quiescence();
         if quiescence.is_unanswered(id, round)
             && self.endpoint.is_flushed()

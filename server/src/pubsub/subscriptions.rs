@@ -104,13 +104,13 @@ impl Subscriptions {
         self.bytes += SUBSCRIPTION_BYTES + name.len();
         topics.bytes += SUBSCRIPTION_BYTES + name.len();
         names.entry(name.clone()).or_default().push(conn);
-        self.changes.push((topic, name.clone(), true));
+        self.changes.push(CountChange { topic, name: name.clone(), is_added: true });
         subscribed.insert(name);
     }
 
     pub(crate) fn remove(&mut self, conn: ConnId, topics: &mut Topics, topic: Topic, name: &[u8]) {
         let Some(removed) = topics.names[topic as usize].take(name) else { return };
-        self.changes.push((topic, removed, false));
+        self.changes.push(CountChange { topic, name: removed, is_added: false });
         self.bytes -= SUBSCRIPTION_BYTES + name.len();
         topics.bytes -= SUBSCRIPTION_BYTES + name.len();
         let names = &mut self.names[topic as usize];
@@ -213,9 +213,11 @@ mod tests {
 
     #[test]
     fn subscribers_receive_matching_messages() {
-        let (mut all, one, other) =
-            (Subscriptions::default(), ConnId::new(1, 1), ConnId::new(1, 2));
-        let (mut ones, mut others) = (Topics::default(), Topics::default());
+        let mut all = Subscriptions::default();
+        let one = ConnId::new(1, 1);
+        let other = ConnId::new(1, 2);
+        let mut ones = Topics::default();
+        let mut others = Topics::default();
         for name in [&b"news"[..], b"news", b"more"] {
             all.add(one, &mut ones, Topic::Channel, name);
         }

@@ -2,6 +2,7 @@
 //! messages.
 
 use velodrome_commands::Output;
+use velodrome_ids::ShardId;
 use velodrome_net::ConnId;
 use velodrome_scripts::sha1_of;
 use velodrome_transactions::{Position, Reply};
@@ -91,7 +92,8 @@ impl Shard {
     pub(crate) fn send_durable_replies(&mut self, wire: &mut impl Wire) {
         let ended = self.env.log.take_ended(self.env.ctx.now_ms);
         self.release_messages(wire);
-        let (id, is_idle) = (self.env.id, !self.env.has_own_batch() && !self.env.has_undelivered());
+        let id = self.env.id;
+        let is_idle = !self.env.has_own_batch() && !self.env.has_undelivered();
         ended.into_iter().for_each(|waiter| self.store.end_wait(&mut self.env, waiter));
         if is_idle && self.env.has_own_batch() {
             let batch = self.env.take_batch(id);
@@ -192,7 +194,7 @@ impl Shard {
     #[inline]
     fn take_part_message(
         &mut self,
-        (from, base): (u16, Option<Position>),
+        (from, base): (ShardId, Option<Position>),
         message: &PartMessage,
         bytes: &[u8],
         wire: &mut impl Wire,
@@ -231,8 +233,9 @@ impl Shard {
     }
 
     /// Processes a batch's next entries in the borrowed store of shard `to`.
-    fn deliver_in_loan(&mut self, to: u16, from: u16, batch: &mut MessageBatch) {
-        let (store, mut keys) = (self.loans.store(&mut self.store, to), 0);
+    fn deliver_in_loan(&mut self, to: ShardId, from: ShardId, batch: &mut MessageBatch) {
+        let store = self.loans.store(&mut self.store, to);
+        let mut keys = 0;
         // Only its owner can report a store's lack of memory.
         while let Some(BatchEntry::Message(message)) =
             batch.entries.pop_front_if(|it| may_need_only_store(it) && !store.is_short_replica())
@@ -251,7 +254,7 @@ impl Shard {
     /// ready are sent together.
     fn answered(
         &mut self,
-        from: u16,
+        from: ShardId,
         conn: ConnId,
         batch: &mut MessageBatch,
         wire: &mut impl Wire,
@@ -278,7 +281,8 @@ impl Shard {
                     end,
                     ..
                 }) if *to == conn => {
-                    let (reply_index, end) = (*reply_index, *end);
+                    let reply_index = *reply_index;
+                    let end = *end;
                     let Some(BatchEntry::SingleReply { tail, .. }) = batch.entries.pop_front()
                     else {
                         break;
@@ -317,7 +321,7 @@ impl Shard {
     }
 
     /// Relays the next replies to requests that this shard forwarded.
-    fn relay_replies(&mut self, from: u16, batch: &mut MessageBatch) {
+    fn relay_replies(&mut self, from: ShardId, batch: &mut MessageBatch) {
         match batch.entries.pop_front() {
             Some(BatchEntry::Replies { count, .. }) => {
                 self.env.mail.count_replies(self.env.routes.is_local(from), count);
@@ -388,7 +392,7 @@ impl Shard {
     /// Handles a message. `base` is the position of its batch, if that is from this node.
     pub(crate) fn take_message(
         &mut self,
-        from: u16,
+        from: ShardId,
         base: Option<Position>,
         message: Message,
         wire: &mut impl Wire,
@@ -507,7 +511,7 @@ impl Shard {
             }
             Message::LeaseGrant(promise) => self.store.take_lease(&mut self.env, from, promise),
             Message::RedirectInvalidation { from: client, to, keys } => {
-                self.worker.redirected(&mut self.env, (from, client, to), keys, wire)
+                self.worker.redirected(&mut self.env, from, client, to, keys, wire)
             }
             Message::RedirectBroken { from, to } => self.worker.redirect_broken(from, to, wire),
             Message::Unwatch { watcher } => self.store.consumers_mut().watch.forget(watcher),
@@ -531,7 +535,7 @@ impl Shard {
             }
             // Its link has taken it, unless it has come outside the bulk lane.
             Message::Slice(_) => {}
-            Message::NodeLost(addresses) => self.lost(&addresses, wire),
+            Message::NodeLost(addresses) => self.lost(addresses, wire),
             Message::QuotaRequest(quota) => {
                 self.store.grant_quota(&mut self.env, from, quota);
                 self.publish();

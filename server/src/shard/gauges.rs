@@ -24,7 +24,7 @@ impl Shard {
         self.estimate_ttls();
         self.publish();
         let node_state = &self.env.node_state;
-        let published = node_state.gauges[usize::from(self.env.id)].snapshot();
+        let published = node_state.gauges[self.env.id.index()].snapshot();
         let counts = (node_state.node, KeyCounts::of(&published));
         let mut text = serde_json::to_string(&counts).expect("numbers are JSON") + "\n";
         self.worker.pubsub().subscriptions.write_fingerprints(&mut text);
@@ -44,8 +44,10 @@ impl Shard {
         for (sum, count) in self.env.node_state.cross_group_writes.iter().zip(counts) {
             sum.fetch_add(count, Relaxed);
         }
-        let (clients, transactions) = (self.worker.clients(), self.worker.transactions());
-        let (consumers, metrics) = (self.store.consumers(), &self.env.metrics);
+        let clients = self.worker.clients();
+        let transactions = self.worker.transactions();
+        let consumers = self.store.consumers();
+        let metrics = &self.env.metrics;
         let sessions = |matches: fn(&Session) -> bool| {
             self.worker.sessions().filter(|it| matches(it)).count() as u64
         };
@@ -105,7 +107,7 @@ impl Shard {
             errors: metrics.calls.known_errors,
             ..Snapshot::from_engine(self.store.engine())
         };
-        let gauges = &self.env.node_state.gauges[usize::from(self.env.id)];
+        let gauges = &self.env.node_state.gauges[self.env.id.index()];
         gauges.publish(&snapshot, self.env.ctx.now_ms);
         gauges.publish_commands(&metrics.calls, &metrics.command_times);
         gauges.publish_turn_times(metrics.turn_times.histogram());

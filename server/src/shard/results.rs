@@ -14,11 +14,11 @@
 //! are short. Clients that keep the memory by reading slowly are closed (`client_memory.rs`).
 
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::Range;
 
 use smallvec::SmallVec;
 use velodrome_commands as commands;
 use velodrome_commands::limits::SMALL_REPLY_BYTES;
+use velodrome_ids::{ShardId, ShardRange};
 use velodrome_net::ConnId;
 use velodrome_protocol::command::{Command, SearchCommand, Spec};
 use velodrome_protocol::resp::Args;
@@ -83,7 +83,7 @@ struct Capacity {
     /// The largest class for which the node has memory.
     node: ReplyClass,
     /// The addresses of other nodes, each with the largest class that its link takes.
-    links: SmallVec<(Range<u16>, ReplyClass), 8>,
+    links: SmallVec<(ShardRange, ReplyClass), 8>,
     may_reserve_medium: bool,
     may_reserve_large: bool,
 }
@@ -126,8 +126,8 @@ impl Results {
 
     /// Keeps the reservations that are still needed. Returns how many places in the window that frees.
     fn retain(&mut self, is_needed: impl FnMut(&Reservation) -> bool) -> usize {
-        let (mut reservations, before) =
-            (std::mem::take(&mut self.reservations), self.medium_count);
+        let mut reservations = std::mem::take(&mut self.reservations);
+        let before = self.medium_count;
         reservations.retain(is_needed);
         (self.large_bytes, self.medium_count) = (0, 0);
         reservations.iter().for_each(|it| self.count(it.bytes));
@@ -146,7 +146,7 @@ impl Results {
 
 impl Capacity {
     fn admits(&self, need: ReplyNeed) -> bool {
-        let link = self.links.iter().find(|(addresses, _)| addresses.contains(&need.to));
+        let link = self.links.iter().find(|(addresses, _)| addresses.contains(need.to));
         let may_reserve = match need.class {
             ReplyClass::Small => true,
             ReplyClass::Medium => self.may_reserve_medium,
@@ -161,7 +161,13 @@ impl Capacity {
 impl Shard {
     /// About how much memory the reply to a command takes on its way to shard `to`. Keys in stores that
     /// this shard does not have at the moment make it unknown.
-    pub(crate) fn reply_len(&self, to: u16, db: u8, spec: &Spec, command: &Command<'_>) -> usize {
+    pub(crate) fn reply_len(
+        &self,
+        to: ShardId,
+        db: u8,
+        spec: &Spec,
+        command: &Command<'_>,
+    ) -> usize {
         match command {
             Command::Keys { .. } | Command::KeyTree(_) => {
                 return (self.env.client_budget.turn_output_bytes_max() / 2)
@@ -175,14 +181,17 @@ impl Shard {
             _ if !commands::returns_data(spec, command) => return 0,
             _ => {}
         }
-        let (mut keys, mut measured, mut bytes) = (0, 0, 0_usize);
+        let mut keys = 0;
+        let mut measured = 0;
+        let mut bytes = 0_usize;
         for key in keys_of(command) {
             keys += 1;
             if keys <= MEASURED_KEYS_MAX
                 && let Some(store) = self.acquired_store(self.env.routes.shard_of_key(db, key))
             {
                 // A shared value takes memory once its key is overwritten, and a link copies it.
-                let (engine, now_ms) = (store.engine(), self.env.ctx.now_ms);
+                let engine = store.engine();
+                let now_ms = self.env.ctx.now_ms;
                 let shares_values = self.env.routes.is_local(to) && engine.pinned_bytes() == 0;
                 let len = commands::reply_len(engine, command, (db, key), now_ms, shares_values);
                 (measured, bytes) = (measured + 1, bytes.saturating_add(len));
@@ -194,10 +203,10 @@ impl Shard {
         }
     }
 
-    /// The same for the commands of an `EXEC`.
+    /// About how much memory the reply to an `EXEC` of these commands takes.
     pub(crate) fn exec_reply_len<'a>(
         &self,
-        to: u16,
+        to: ShardId,
         db: u8,
         calls: impl Iterator<Item = (&'static Spec, Args<'a>)>,
     ) -> usize {
@@ -219,7 +228,8 @@ impl Shard {
         is_delayed: bool,
         wire: &impl Wire,
     ) -> bool {
-        let (own_bytes, fresh_bytes) = (self.client_bytes(wire), self.env.budget.produced_bytes());
+        let own_bytes = self.client_bytes(wire);
+        let fresh_bytes = self.env.budget.produced_bytes();
         if !is_delayed
             && self.env.client_budget.largest_reply(own_bytes, fresh_bytes) == ReplyClass::Huge
         {
@@ -229,7 +239,7 @@ impl Shard {
         self.parks_reply(session, len, is_delayed, wire)
     }
 
-    /// The same for a reply of about `len` bytes.
+    /// Parks a client if a reply of about `len` bytes must wait for memory. Returns whether it does.
     pub(crate) fn parks_reply(
         &mut self,
         session: &mut Session,
@@ -249,7 +259,7 @@ impl Shard {
     /// `current` is its connection, if that is this shard's.
     pub(crate) fn unmet_need(
         &mut self,
-        to: u16,
+        to: ShardId,
         (len, is_delayed): (usize, bool),
         current: Option<&Session>,
         wire: &impl Wire,
@@ -270,10 +280,10 @@ impl Shard {
         Some(need)
     }
 
-    /// The same for a forwarded command on this shard's keys.
+    /// What the reply to a forwarded command on this shard's keys must wait for, if anything.
     pub(crate) fn unmet_need_of(
         &mut self,
-        (from, db): (u16, u8),
+        (from, db): (ShardId, u8),
         (spec, command): (&Spec, &Command<'_>),
         wire: &impl Wire,
     ) -> Option<ReplyNeed> {
@@ -289,7 +299,7 @@ impl Shard {
     #[inline(never)]
     pub(crate) fn may_lack_memory(
         &self,
-        to: u16,
+        to: ShardId,
         (spec, command): (&Spec, &Command<'_>),
         wire: &impl Wire,
     ) -> bool {
@@ -306,7 +316,8 @@ impl Shard {
             return;
         }
         let job = transaction.job.clone();
-        let (to, db) = (job.client_shard, job.caller.db);
+        let to = job.client_shard;
+        let db = job.caller.db;
         let bytes = match (&job.work, job.command()) {
             (Work::Exec { queued, .. }, _) => self.exec_reply_len(to, db, queued.calls()),
             (_, Some((spec, command))) => self.reply_len(to, db, spec, &command),
@@ -319,7 +330,8 @@ impl Shard {
 
     /// Takes a reservation for a client's script or split command that is about to go to other shards.
     pub(crate) fn reserve_for_other_shards(&mut self, session: &Session) {
-        let (conn, reply_index) = (session.conn(), session.replies().next_index());
+        let conn = session.conn();
+        let reply_index = session.replies().next_index();
         self.reserve(Producer::Shard { conn, reply_index }, UNKNOWN_BYTES);
     }
 
@@ -331,7 +343,8 @@ impl Shard {
     /// Ends the reservations of the reads that have their replies, or wait for something else for
     /// long. The `current` connection, whose request is being admitted, is not in the worker's table.
     fn release_produced(&mut self, current: Option<&Session>) {
-        let (worker, now_ms) = (&mut self.worker, self.env.ctx.now_ms);
+        let worker = &mut self.worker;
+        let now_ms = self.env.ctx.now_ms;
         let released = self.results.retain(|it| match it.producer {
             Producer::Transaction(id) => worker.transactions_mut().get(id).is_some_and(|running| {
                 !(running.has_committed
@@ -360,7 +373,8 @@ impl Shard {
     #[cold]
     pub(super) fn resume_reads(&mut self, wire: &impl Wire) {
         self.release_produced(None);
-        let (capacity, mut left) = (self.capacity(0, wire), 0..RESULTS_RESUMED_MAX);
+        let capacity = self.capacity(0, wire);
+        let mut left = 0..RESULTS_RESUMED_MAX;
         self.worker.resume(&mut self.env, |reason| {
             matches!(reason, Reason::ReplyMemory(need) if capacity.admits(need))
                 && left.next().is_some()
@@ -380,8 +394,8 @@ impl Shard {
     }
 
     /// Drops the commands that have come from these shards, whose clients get an error.
-    pub(super) fn discard_locked_reads(&mut self, addresses: &Range<u16>) {
-        let lost = self.results.locked.extract_if(.., |need, _| addresses.contains(&need.to));
+    pub(super) fn discard_locked_reads(&mut self, addresses: ShardRange) {
+        let lost = self.results.locked.extract_if(.., |need, _| addresses.contains(need.to));
         for read in lost.flat_map(|(_, queue)| queue) {
             self.store.participants().release(read.position);
         }
@@ -400,7 +414,8 @@ impl Shard {
 
     #[inline(never)]
     fn review_reply_memory(&mut self, wire: &mut impl Wire) -> Option<u64> {
-        let (now_ms, is_tight) = (self.env.ctx.now_ms, self.report_replies(wire));
+        let now_ms = self.env.ctx.now_ms;
+        let is_tight = self.report_replies(wire);
         self.release_produced(None);
         let capacity = self.capacity(0, wire);
         let accepted = self.env.client_budget.largest_remote_reply(self.client_bytes(wire));
@@ -457,7 +472,7 @@ impl Shard {
         let window_bytes = budget.turn_output_bytes_max().max(LARGE_RESULT_BYTES);
         let limit_of = |link: &Link| {
             let class = link.largest_reply(fresh_bytes, window_bytes, wire);
-            Some((self.env.routes.peer_of(link.peer)?.addresses.clone(), class))
+            Some((self.env.routes.peer_of(link.peer)?.addresses, class))
         };
         Capacity {
             node: budget.largest_reply(self.client_bytes(wire), fresh_bytes),

@@ -6,6 +6,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use velodrome_config::{Config, FsyncPolicy};
 use velodrome_engine::{Compression, Compressor, Engine, KeyHasher};
+use velodrome_ids::{ShardId, ShardRange, Slot};
 use velodrome_net::{Chunk, ConnId, Event};
 use velodrome_process::clock::Clock;
 
@@ -101,7 +102,9 @@ pub(super) fn key_on(shards: usize, shard: usize, name: &str) -> String {
     let routes = routes_of(shards);
     (0..)
         .map(|n| format!("{name}:{n}"))
-        .find(|key| routes.shard_of(velodrome_ring::slot(key.as_bytes())) == shard as u16)
+        .find(|key| {
+            routes.shard_of(velodrome_ring::key_slot(key.as_bytes())) == ShardId::from_index(shard)
+        })
         .expect("every shard has slots")
 }
 
@@ -140,7 +143,8 @@ impl Shards {
             let aof = Aof::new(count, FsyncPolicy::Always, mailboxes.clone());
             node_state.attach_files(aof, mailboxes.clone());
         }
-        let (node_state, routes) = (Arc::new(node_state), routes_of(count));
+        let node_state = Arc::new(node_state);
+        let routes = routes_of(count);
         let compression_worker = CompressionWorker::without_thread(count, Arc::clone(&mailboxes));
         let lending = Arc::new(Lending::new(count));
         let turn = |id: usize| {
@@ -148,7 +152,7 @@ impl Shards {
             let mut config = velodrome_engine::Config::for_memory(
                 sim_config.quota_bytes,
                 hasher,
-                velodrome_ring::slot,
+                velodrome_ring::key_slot,
             );
             config.address_space_bytes = ADDRESS_SPACE_BYTES;
             let share = |items: u64| (items + (count - 1 - id) as u64) / count as u64;
@@ -157,7 +161,7 @@ impl Shards {
             let engine = Engine::new(config, Consumers::default()).expect("2 MiB are enough");
             let config = Config { max_items: sim_config.items_max, ..Config::default() };
             let mut shard = Shard::new(
-                id as u16,
+                ShardId::from_index(id),
                 engine,
                 config,
                 node_state.clone(),
@@ -260,8 +264,9 @@ impl<A: Actor> Node<A> {
 
     /// Moves every slot to the next shard.
     pub(super) fn move_every_slot(&mut self) {
-        let count = self.turns.len() as u16;
-        let next = (0..16384).map(|slot| (slot, (self.routes.shard_of(slot) + 1) % count));
+        let shards = ShardRange::local(self.turns.len());
+        let next = Slot::all()
+            .map(|slot| (slot, shards.round_robin(self.routes.shard_of(slot).number() + 1)));
         let routes = Arc::new(self.routes.with_slots(next));
         self.routes = routes.clone();
         self.shards_mut().for_each(|shard| shard.env.routes = routes.clone());
@@ -397,18 +402,18 @@ impl<A: Actor> Node<A> {
         let slots = from..=from.saturating_add(4000).min(16383);
         let next = match self.rng.random_range(0..4) {
             0 => {
-                let core = self.rng.random_range(0..self.turns.len() as u16);
-                self.routes.with_slots(slots.map(|slot| (slot, core)))
+                let core = ShardId::new(self.rng.random_range(0..self.turns.len() as u16));
+                self.routes.with_slots(slots.map(|slot| (Slot::new(slot), core)))
             }
             1 => self.routes.as_ref().clone(),
             _ => {
                 let spread = routes_of(cores);
-                self.routes.with_slots((0..16384).map(|slot| (slot, spread.shard_of(slot))))
+                self.routes.with_slots(Slot::all().map(|slot| (slot, spread.shard_of(slot))))
             }
         };
         self.routes = Arc::new(next);
         let sender = self.rng.random_range(0..self.turns.len());
-        for to in 0..self.turns.len() as u16 {
+        for to in ShardId::all(self.turns.len()) {
             self.turns[sender].shard.env.send(to, Message::Routes(self.routes.clone()));
         }
     }
@@ -445,7 +450,8 @@ impl<A: Actor> Node<A> {
     /// Delivers bytes of a client, split at a random position unless `all`.
     fn deliver_input(&mut self, number: usize, all: bool) {
         let client = &mut self.clients[number];
-        let (wire, conn) = (&mut self.turns[client.shard].wire, client.conn);
+        let wire = &mut self.turns[client.shard].wire;
+        let conn = client.conn;
         while !client.outgoing.is_empty() && wire.is_reading(conn) {
             let len = match self.rng.random_range(0..4) {
                 0 => self.rng.random_range(1..=client.outgoing.len().min(8)),
@@ -464,7 +470,8 @@ impl<A: Actor> Node<A> {
     /// Reports a client's connection to shard `at` if it has closed. Returns whether it has.
     fn report_closed(&mut self, number: usize, at: usize) -> bool {
         let client = &self.clients[number];
-        let (wire, conn) = (&mut self.turns[at].wire, client.conn);
+        let wire = &mut self.turns[at].wire;
+        let conn = client.conn;
         let ended = client.shard == at && client.state != ConnState::Closed && wire.reap(conn);
         if ended {
             wire.events.push_back(Event::Closed { conn });

@@ -3,6 +3,7 @@
 use std::num::NonZeroU64;
 
 use velodrome_engine::{Change, Config, Effect, KeyHasher, Policy, ValueRef, Version, aof};
+use velodrome_ids::{ShardId, Slot};
 use velodrome_storage::disk::DataDir;
 use velodrome_storage::writer::Writer;
 
@@ -17,8 +18,8 @@ const QUEUED_BYTES: u64 = 20 << 20;
 const NOW_MS: u64 = 1_800_000_000_000;
 const PAST_MS: u64 = NOW_MS - 60_000;
 
-fn slot_of(key: &[u8]) -> u16 {
-    u16::from(key[0] % 2)
+fn slot_of(key: &[u8]) -> Slot {
+    Slot::new((key[0] % 2).into())
 }
 
 /// Logs the changes and replays them, each chunk a second after the last. Returns the shards' engines, and
@@ -28,7 +29,7 @@ fn replay(changes: &[Change<'_>], policy: Policy, max_items: Option<u64>) -> ([E
     let data_dir = DataDir::open(directory.path()).unwrap();
     let mut writer = Writer::new(data_dir.clone(), 1, 1, u64::MAX);
     for (change, number) in changes.iter().zip(1..) {
-        let effect = Effect { slot: 0, db: 0, version: Version(number), change: *change };
+        let effect = Effect { slot: Slot::FIRST, db: 0, version: Version(number), change: *change };
         let mut records = Vec::new();
         aof::push_effect(&Effect { slot: slot_of(effect.key().unwrap()), ..effect }, &mut records);
         writer.append(&records[..], false).unwrap();
@@ -49,11 +50,19 @@ fn replay(changes: &[Change<'_>], policy: Policy, max_items: Option<u64>) -> ([E
         engine
     });
     let mut replays = Vec::new();
-    for ((id, input), engine) in (0..).zip(inputs).zip(&mut engines) {
+    for ((id, input), engine) in (0..).map(ShardId::new).zip(inputs).zip(&mut engines) {
         env.id = id;
-        replays.push(Replay::begin(engine, &env, input, Box::new(move |slot| slot == id), false));
+        replays.push(Replay::begin(
+            engine,
+            &env,
+            input,
+            Box::new(move |slot| slot.index() == id.index()),
+            false,
+        ));
     }
-    let (mut now_ms, mut peak_bytes, mut has_ended) = (NOW_MS, [0; 2], [false; 2]);
+    let mut now_ms = NOW_MS;
+    let mut peak_bytes = [0; 2];
+    let mut has_ended = [false; 2];
     while has_ended != [true; 2] {
         now_ms += 1100;
         for (shard, engine) in engines.iter_mut().enumerate() {
@@ -71,7 +80,8 @@ fn replay(changes: &[Change<'_>], policy: Policy, max_items: Option<u64>) -> ([E
 }
 
 fn written<'a>(key: &'a [u8], value: &'a [u8], expires_at_ms: u64) -> Change<'a> {
-    let (value, expires_at_ms) = (ValueRef::Inline(value), NonZeroU64::new(expires_at_ms));
+    let value = ValueRef::Inline(value);
+    let expires_at_ms = NonZeroU64::new(expires_at_ms);
     Change::Written { key, value, expires_at_ms, client_flags: 0, tag: 0 }
 }
 
@@ -80,7 +90,7 @@ fn expiry_set(key: &[u8], expires_at_ms: u64) -> Change<'_> {
 }
 
 fn has_lasting_key(engines: &[Engine; 2], name: &[u8]) -> bool {
-    let engine = &engines[usize::from(slot_of(name))];
+    let engine = &engines[slot_of(name).index()];
     let item = engine.peek(&engine.hasher().key(0, slot_of(name), name), NOW_MS);
     item.is_some_and(|it| it.expires_at_ms.is_none())
 }
@@ -111,7 +121,8 @@ fn keys_that_expired_first_make_room_in_a_replay() {
         (Policy::NoEviction, 3000, 10, Some(1000)),
         (Policy::default(), 10_000, 10_000, None),
     ] {
-        let (value, sessions) = (vec![7; len], [b"0 session", b"1 session"]);
+        let value = vec![7; len];
+        let sessions = [b"0 session", b"1 session"];
         let keys: Vec<_> = (0..count).map(u64::to_be_bytes).collect();
         let mut changes = vec![written(b"lasting", b"1", 0)];
         changes.extend(sessions.map(|it| written(it, b"2", PAST_MS)));

@@ -5,6 +5,7 @@
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
+use velodrome_ids::ShardId;
 use velodrome_transactions::Reply;
 
 use super::seeds::each_seed;
@@ -56,9 +57,11 @@ fn reply(number: u64) -> Reply {
 /// Sends requests that wait for random reasons, and checks the order of their replies.
 fn check(seed: u64) {
     let mut rng = SmallRng::seed_from_u64(seed);
-    let (mut queue, mut progress) = (ReplyQueue::default(), Progress::default());
+    let mut queue = ReplyQueue::default();
+    let mut progress = Progress::default();
     let mut waiting: Vec<(u32, u64, Wait)> = Vec::new();
-    let (mut received, mut expected) = (String::new(), String::new());
+    let mut received = String::new();
+    let mut expected = String::new();
     let mut number = 0;
     while number < 200 || !waiting.is_empty() {
         if number < 200 && rng.random_ratio(1, 3) {
@@ -75,7 +78,9 @@ fn check(seed: u64) {
                 expected.push_str(&format!("{number} "));
             }
             match wait {
-                Some(wait) => waiting.push((queue.reserve(suppressed, 0, false), number, wait)),
+                Some(wait) => {
+                    waiting.push((queue.reserve(suppressed, ShardId::FIRST, false), number, wait))
+                }
                 None if suppressed => {}
                 None if queue.is_empty() => received.push_str(&format!("{number} ")),
                 None => {

@@ -22,10 +22,11 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use velodrome_commands::OUT_OF_MEMORY;
 use velodrome_engine::{Change as EngineChange, Effect, Policy};
+use velodrome_ids::{GroupId, ShardId};
 use velodrome_ring::logs::FIRST_GROUP;
 use velodrome_ring::replication::Weight;
 
-use crate::cluster::replication::{Unavailable, slots_of};
+use crate::cluster::replication::Unavailable;
 use crate::durability::aof::Backpressure;
 use crate::limits::{
     REPLICA_EVICTION_STEPS_MAX, REPLICA_HEADROOM_SHARE, REPLICA_MEMORY_WAIT_MS_MAX,
@@ -59,7 +60,7 @@ impl Store {
     pub(super) fn admits_changes<'a>(
         &mut self,
         env: &Env,
-        group: u16,
+        group: GroupId,
         changes: impl Iterator<Item = &'a Change> + Clone,
         range: Option<(u64, Option<u64>)>,
     ) -> bool {
@@ -76,7 +77,7 @@ impl Store {
         let fits = match range {
             // A resynchronisation leaves some of the overdraft to the groups that are in sync.
             Some((after, until)) => {
-                let replaced = self.engine.range_bytes(slots_of(group), after, until, written);
+                let replaced = self.engine.range_bytes(group.slots(), after, until, written);
                 let in_flight =
                     if self.is_replica_of(env, group) { self.in_flight_bytes(env) } else { 0 };
                 let overdraft = self.overdraft() / 2 + in_flight;
@@ -105,13 +106,15 @@ impl Store {
     }
 
     /// A learner gets less, because no primary stops writes for it.
-    fn is_replica_of(&self, env: &Env, group: u16) -> bool {
-        env.routes.cluster.as_ref().zip(self.replication.me).is_some_and(|(it, me)| {
-            it.groups[usize::from(group)].configuration.copies.contains(&me)
-        })
+    fn is_replica_of(&self, env: &Env, group: GroupId) -> bool {
+        env.routes
+            .cluster
+            .as_ref()
+            .zip(self.replication.me)
+            .is_some_and(|(it, me)| it.groups[group.index()].configuration.copies.contains(&me))
     }
 
-    fn capacity_for_writes(&self, env: &Env, group: u16, overdraft: u64) -> u64 {
+    fn capacity_for_writes(&self, env: &Env, group: GroupId, overdraft: u64) -> u64 {
         let allowed_bytes = self.replication.shortages.overdraft_from_bytes + overdraft;
         let growth = if self.is_replica_of(env, group) {
             allowed_bytes.saturating_sub(self.engine.stored_bytes())
@@ -125,8 +128,9 @@ impl Store {
     pub(super) fn tick_replica_memory(&mut self, env: &Env) {
         let Some(cluster) = &env.routes.cluster else { return };
 
-        let (vitals, led) = (env.node_state.vitals(), self.replication.primary_epochs());
-        let configuration_of = |group: u16| &cluster.groups[usize::from(group)].configuration;
+        let vitals = env.node_state.vitals();
+        let led = self.replication.primary_epochs();
+        let configuration_of = |group: GroupId| &cluster.groups[group.index()].configuration;
         let groups = led.map(|(group, _)| configuration_of(group));
         // The overdraft takes a smaller value, and a limit that was just raised is reported late.
         let value_bytes_max = vitals.quorum_memory_bytes(groups).max(REPLICA_OVERDRAFT_BYTES_MIN);
@@ -139,8 +143,8 @@ impl Store {
         };
         let is_renewed = self.engine.replica_headroom() >= 0
             || self.can_reject_writes() && self.replication.me.is_some_and(is_needed);
-        let (from, stored) =
-            (&mut self.replication.shortages.overdraft_from_bytes, self.engine.stored_bytes());
+        let from = &mut self.replication.shortages.overdraft_from_bytes;
+        let stored = self.engine.stored_bytes();
         *from = if is_renewed { stored } else { stored.min(*from) };
     }
 
@@ -157,7 +161,9 @@ impl Store {
         };
         // Replicas have the keys of this node's other shards too, and nothing would evict those.
         let is_pinned = self.can_reject_writes() && env.routes.are_together();
-        let others = (0..).zip(node.gauges.iter()).filter(|it| is_pinned && it.0 != self.id);
+        let others = ShardId::all(node.shard_count())
+            .zip(node.gauges.iter())
+            .filter(|it| is_pinned && it.0 != self.id);
         let taken = others.map(|(_, gauges)| gauges.accounted_bytes.load(Relaxed)).sum();
         self.replicable_bytes_max = limit.saturating_sub(taken).max(REPLICA_OVERDRAFT_BYTES_MIN);
     }
@@ -187,7 +193,8 @@ impl Store {
 
     /// How many more bytes fit. As in Redis, one write may exceed the limit, however large it is.
     fn capacity(&self, overdraft: u64) -> u64 {
-        let (engine, headroom) = (&self.engine, self.engine.replica_headroom());
+        let engine = &self.engine;
+        let headroom = self.engine.replica_headroom();
         let whole = engine.limits().memory_bytes_max + engine.effects().memory.spare_bytes();
         overdraft.saturating_add_signed(headroom).max(if headroom >= 0 { whole } else { 0 })
     }
@@ -197,7 +204,7 @@ impl Store {
         if self.is_short_replica() {
             let groups = self.replication.hosted.iter();
             let mut primaries: Vec<_> =
-                groups.map(|it| env.routes.shard_of(slots_of(it).start)).collect();
+                groups.map(|it| env.routes.shard_of(it.slots().start)).collect();
             primaries.sort_unstable();
             primaries.dedup();
             primaries.retain(|address| env.has_link(*address));
@@ -211,7 +218,7 @@ impl Store {
     }
 
     /// Reports to the primaries at these addresses if this replica is low on memory.
-    pub(super) fn report_shortage(&mut self, env: &mut Env, primaries: &[u16]) {
+    pub(super) fn report_shortage(&mut self, env: &mut Env, primaries: &[ShardId]) {
         let bytes = self.lacking_bytes();
         for &address in primaries.iter().filter(|_| bytes > 0) {
             self.replication.shortages.notify(address);
@@ -241,7 +248,8 @@ impl Store {
 
     /// The size of the items beyond the item limit, unless that limit is far too low to be meant.
     fn excess_item_bytes(&self) -> u64 {
-        let (engine, limit) = (&self.engine, self.engine.limits().items_max);
+        let engine = &self.engine;
+        let limit = self.engine.limits().items_max;
         let is_undersized = limit.is_some_and(|items_max| {
             engine.policy() != Policy::NoEviction
                 && engine.unkept_items() > items_max.saturating_mul(kept::UNDERSIZED_FACTOR)
@@ -270,13 +278,14 @@ impl Store {
 
     /// Handles a report that the replica at `from` is low on memory, or has recovered. Only the
     /// primary may evict for it.
-    pub(crate) fn replica_is_short(&mut self, env: &Env, from: u16, shortfall_bytes: u64) {
+    pub(crate) fn replica_is_short(&mut self, env: &Env, from: ShardId, shortfall_bytes: u64) {
         let now_ms = env.ctx.now_ms;
         let lag = || {
             let peer = env.routes.peer(from);
             peer.and_then(|it| env.node_state.lags().remove(&it.member)).unwrap_or_default()
         };
-        let (report, stored_bytes) = ((from, shortfall_bytes), self.engine.stored_bytes());
+        let report = (from, shortfall_bytes);
+        let stored_bytes = self.engine.stored_bytes();
         let excess_bytes = self.replication.shortages.receive(now_ms, report, stored_bytes, lag);
         let mut evicted = 0;
         for _ in 0..REPLICA_EVICTION_STEPS_MAX {
@@ -295,7 +304,7 @@ impl Store {
         &mut self,
         env: &Env,
         db: u8,
-        group: u16,
+        group: GroupId,
     ) -> Result<(), Unavailable> {
         let now_ms = env.ctx.now_ms;
         if self.replication.shortages.reports(now_ms).next().is_none() {
@@ -307,9 +316,11 @@ impl Store {
         let Some(cluster) = env.routes.cluster.as_ref().filter(|_| !evicts && !has_begun) else {
             return Ok(());
         };
-        let members = &cluster.groups[usize::from(group)].configuration.copies;
+        let members = &cluster.groups[group.index()].configuration.copies;
         let is_replica = |address| {
-            members.iter().any(|it| env.routes.replica_address(group, *it) == Some(address))
+            members
+                .iter()
+                .any(|it| env.routes.replica_address(group.own_log(), *it) == Some(address))
         };
         let reports =
             self.replication.shortages.reports(now_ms).filter(|it| is_replica(it.address));

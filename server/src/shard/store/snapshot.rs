@@ -3,7 +3,8 @@
 
 use std::sync::Arc;
 
-use velodrome_engine::{DatabaseMap, SLOT_COUNT, ValueRef, export_position, export_slot};
+use velodrome_engine::{DatabaseMap, ValueRef, export_position, export_slot};
+use velodrome_ids::{Slot, SlotRange};
 use velodrome_transactions::{LockSet, Mode};
 
 use crate::durability::records::Records;
@@ -51,8 +52,8 @@ impl Store {
             return false;
         }
         if saving.lock.is_none() && !env.has_undelivered() {
-            let (position, wanted) =
-                (env.mail.order.advance(), LockSet::one(saving.slot, Mode::Shared));
+            let position = env.mail.order.advance();
+            let wanted = LockSet::one(saving.slot, Mode::Shared);
             env.mail.order.advance();
             let locks = &mut self.participants().locks;
             if locks.is_free(&wanted, position) {
@@ -97,22 +98,23 @@ impl Store {
             }
             return Some(1);
         }
-        let slots = 0..uncommitted.unwrap_or(SLOT_COUNT as u16);
+        let slots = SlotRange::new(Slot::FIRST, uncommitted.unwrap_or(Slot::END));
         let mut items = Records::from(Vec::with_capacity(2 * SNAPSHOT_STEP_BYTES));
         let databases = &self.engine.effects().databases;
         // Earlier releases can read a snapshot that needs no map.
         if from == 0 && *databases != DatabaseMap::default() {
             items.push_database_map(databases);
         }
-        let (wall_offset_ms, until_ms) =
-            (env.ctx.wall_offset_ms, env.ctx.now_ms + STRING_LOCK_MS_MAX);
+        let wall_offset_ms = env.ctx.wall_offset_ms;
+        let until_ms = env.ctx.now_ms + STRING_LOCK_MS_MAX;
         self.snapshot_cursor.next = self
             .engine
             .export_stores(slots, from, SNAPSHOT_STEP_BYTES, &mut |key, item| {
                 if let ValueRef::Large(string) = item.value
                     && string.len() >= LOCKED_STRING_BYTES_MIN
                 {
-                    let (string, slot) = (Arc::clone(string), key.slot);
+                    let string = Arc::clone(string);
+                    let slot = key.slot;
                     let other_references = Arc::strong_count(&string);
                     self.snapshot_cursor.saving =
                         Some(SavedString { string, other_references, slot, lock: None, until_ms });
@@ -128,7 +130,7 @@ impl Store {
         env.log.save_items(env.ctx.now_ms, feed.chunk(snapshot.id, items, is_last));
         self.update_recording();
         if is_last && Bug::ShortRecording.is_planted() {
-            self.engine.effects_mut().unrecorded_slot = Some(0);
+            self.engine.effects_mut().unrecorded_slot = Some(Slot::FIRST);
         }
         let now_ns = wire.now_ns();
         self.snapshot_cursor.paused_until_ns = now_ns + (now_ns - began_ns) * SNAPSHOT_PAUSE_FACTOR;

@@ -1,10 +1,10 @@
 //! The clients of a shard: connecting, pausing, resuming and listing them.
 
-use std::ops::Range;
 use std::os::fd::OwnedFd;
 
 use rustix::net::{SendFlags, send};
 use socket2::{SockAddr, SockRef};
+use velodrome_ids::{ShardId, ShardRange};
 use velodrome_metrics::activity::Activity;
 use velodrome_net::ConnId;
 
@@ -91,7 +91,8 @@ impl Worker {
             profile.sentinel_use = SentinelUse::Referred;
         }
         profile.anonymous_user = env.config.memcached_user.clone().filter(|_| profile.is_memcached);
-        let (user, is_memcached) = (self.first_user(&profile), profile.is_memcached);
+        let user = self.first_user(&profile);
+        let is_memcached = profile.is_memcached;
         let mut session = Session::new(conn, env.node_state.next_client_id(env.id), profile);
         session.log_in(user);
         session.options_mut().scope = scope;
@@ -218,10 +219,10 @@ impl Worker {
 pub(crate) fn shard_for(
     node_state: &NodeState,
     receiving_cpu: impl FnOnce() -> Option<usize>,
-) -> u16 {
-    let count = |shard: &u16| node_state.connections.of(*shard);
+) -> ShardId {
+    let count = |shard: &ShardId| node_state.connections.of(*shard);
     let shards = shards_for_clients(node_state);
-    let least_loaded = shards.clone().min_by_key(count).expect("a node has shards");
+    let least_loaded = shards.iter().min_by_key(count).expect("a node has shards");
     if node_state.polling_cpus.is_empty() {
         return least_loaded;
     }
@@ -230,18 +231,18 @@ pub(crate) fn shard_for(
     let count_max =
         count(&least_loaded) + count(&least_loaded) / 4 + CPU_AFFINITY_SLACK_CONNECTIONS;
     same_cpu
-        .map(|shard| shard as u16)
-        .filter(|shard| shards.contains(shard))
+        .map(ShardId::from_index)
+        .filter(|shard| shards.contains(*shard))
         .filter(|shard| count(shard) < count_max)
         .unwrap_or(least_loaded)
 }
 
 /// Every replicated write waits for the turns of the shared log's sender, which clients would prolong.
-fn shards_for_clients(node_state: &NodeState) -> Range<u16> {
-    const { assert!(SENDER == 0) };
+fn shards_for_clients(node_state: &NodeState) -> ShardRange {
+    const { assert!(SENDER.index() == 0) };
     let count = node_state.connection_shards;
     let spares_sender = count >= SPARED_SENDER_SHARDS_MIN && node_state.log.is_primary();
-    u16::from(spares_sender)..count as u16
+    ShardRange::new(ShardId::new(spares_sender.into()), ShardId::from_index(count))
 }
 
 /// The CPU on which the kernel has received the last packet of a socket.
@@ -272,7 +273,8 @@ pub(crate) fn profile(socket: &OwnedFd, listener: ListenerKind) -> Profile {
         if unix { local_text.clone() } else { format_address(socket.peer_addr().ok().as_ref()) };
     let is_memcached = listener.service == Service::Memcached;
     let is_on_sentinel_port = listener.service == Service::Sentinel;
-    let (local, is_encrypted) = (local_text, listener.is_encrypted);
+    let local = local_text;
+    let is_encrypted = listener.is_encrypted;
     Profile { peer, local, is_memcached, is_on_sentinel_port, is_encrypted, ..Profile::default() }
 }
 
@@ -297,7 +299,7 @@ mod tests {
         for number in 0..1000 {
             node_state.connections.add(shard_for(&node_state, || Some(receiving_cpu(number))), 1);
         }
-        [0, 1, 2].map(|shard| node_state.connections.of(shard))
+        [0, 1, 2].map(|shard| node_state.connections.of(ShardId::new(shard)))
     }
 
     #[test]
@@ -307,7 +309,10 @@ mod tests {
         for _ in 0..10 {
             node_state.connections.add(shard_for(&node_state, || Some(3)), 1);
         }
-        assert_eq!([0, 1, 2, 3].map(|shard| node_state.connections.of(shard)), [5, 5, 0, 0]);
+        assert_eq!(
+            [0, 1, 2, 3].map(|shard| node_state.connections.of(ShardId::new(shard))),
+            [5, 5, 0, 0]
+        );
     }
 
     #[test]

@@ -8,6 +8,7 @@
 use std::fmt::Write as _;
 
 use velodrome_acl::audit::first_secret_arg;
+use velodrome_ids::ShardId;
 use velodrome_protocol::command::{Command, Spec, flags};
 use velodrome_protocol::resp::Args;
 
@@ -68,7 +69,8 @@ impl MonitorBuffer {
         peer: &str,
         exec: Option<([u8; 4], u8)>,
     ) -> Record {
-        let (mut buffer, mut selected) = (Self { dropped, ..Self::default() }, None);
+        let mut buffer = Self { dropped, ..Self::default() };
+        let mut selected = None;
         for Monitored { spec, args, db, is_from_script } in commands {
             let mut db = *db;
             if let Ok(Command::Select { db: next }) = spec.decode(args.all()) {
@@ -102,9 +104,9 @@ impl Worker {
     }
 
     /// Asks the other nodes for their commands, and returns the shards that were asked.
-    pub(crate) fn monitor_nodes(env: &mut Env) -> Vec<u16> {
+    pub(crate) fn monitor_nodes(env: &mut Env) -> Vec<ShardId> {
         let firsts = env.routes.members().iter().map(|peer| peer.addresses.start);
-        let shards: Vec<u16> = firsts.filter(|shard| env.has_link(*shard)).collect();
+        let shards: Vec<ShardId> = firsts.filter(|shard| env.has_link(*shard)).collect();
         shards.iter().for_each(|shard| env.send(*shard, Message::Monitoring));
         shards
     }
@@ -137,7 +139,7 @@ impl Worker {
         if self.sessions.monitor_buffer.is_empty() {
             return;
         }
-        let to: Vec<u16> = env.node_state.monitors.nonzero().collect();
+        let to: Vec<ShardId> = env.node_state.monitors.nonzero().collect();
         if to.iter().any(|shard| env.node_state.monitor_bytes.of(*shard) > MONITOR_BYTES_MAX) {
             return;
         }
@@ -169,7 +171,7 @@ impl Worker {
     pub(crate) fn receive_monitor_lines(
         &mut self,
         env: &Env,
-        from: u16,
+        from: ShardId,
         lines: &str,
         wire: &mut impl Wire,
     ) {
@@ -180,7 +182,7 @@ impl Worker {
     }
 
     /// Writes the lines of shard `from` to the monitors that see it, and have read most of the earlier ones.
-    fn write_to_monitors(&mut self, env: &Env, from: u16, lines: &str, wire: &mut impl Wire) {
+    fn write_to_monitors(&mut self, env: &Env, from: ShardId, lines: &str, wire: &mut impl Wire) {
         let sees_shard =
             |it: &Session| env.routes.is_local(from) || it.options().scope == Scope::Cluster;
         for session in self.sessions_mut().filter(|it| it.profile().is_monitor && sees_shard(it)) {
@@ -188,7 +190,8 @@ impl Worker {
                 session.profile_mut().monitor_dropped += lines.matches('\n').count();
                 continue;
             }
-            let (mut notice, dropped) = (String::new(), &mut session.profile_mut().monitor_dropped);
+            let mut notice = String::new();
+            let dropped = &mut session.profile_mut().monitor_dropped;
             append_dropped_notice(&mut notice, dropped, env.ctx.wall_ms());
             push(session, wire, |out| {
                 out.encoded(notice.as_bytes());
@@ -200,7 +203,8 @@ impl Worker {
 
 /// Writes the start of a MONITOR line: `+1700000000.123000 [0 127.0.0.1:50000]`.
 fn begin_line(lines: &mut String, wall_ms: u64, db: u8, client: &str) {
-    let (s, ms) = (wall_ms / 1000, wall_ms % 1000);
+    let s = wall_ms / 1000;
+    let ms = wall_ms % 1000;
     // Writing to a string cannot fail.
     let _ = write!(lines, "+{s}.{ms:03}000 [{db} {client}]");
 }

@@ -1,6 +1,7 @@
 //! Pub/sub on a shard: subscriptions and PUBLISH.
 
 use hashbrown::HashMap;
+use velodrome_ids::ShardId;
 use velodrome_net::ConnId;
 use velodrome_protocol::command::Topic;
 use velodrome_protocol::resp::{Args, Encoder, Proto};
@@ -132,7 +133,7 @@ impl Worker {
         env.node_state.subscribers.sub(env.id, 1);
         let changes = self.take_subscription_changes(env);
         if !changes.is_empty() {
-            env.send(0, Message::SubscriptionsChanged { changes, reply: None });
+            env.send(ShardId::FIRST, Message::SubscriptionsChanged { changes, reply: None });
         }
     }
 
@@ -140,7 +141,7 @@ impl Worker {
     pub(crate) fn take_subscription_changes(&mut self, env: &Env) -> Vec<CountChange> {
         self.pubsub.on_sentinel_port.take_changes();
         let mut changes = self.pubsub.subscriptions.take_changes();
-        changes.retain(|(_, name, _)| env.routes.is_clustered() && !is_reserved(name));
+        changes.retain(|change| env.routes.is_clustered() && !is_reserved(&change.name));
         changes
     }
 
@@ -171,7 +172,7 @@ impl Worker {
     pub(crate) fn take_messages(
         &mut self,
         env: &mut Env,
-        from: u16,
+        from: ShardId,
         run: &mut MessageRun,
         wire: &mut impl Wire,
     ) -> bool {
@@ -196,7 +197,7 @@ impl Worker {
     pub(crate) fn take_publication(
         &mut self,
         env: &mut Env,
-        from: u16,
+        from: ShardId,
         mut publication: Publication,
         count: Option<u32>,
         wire: &mut impl Wire,
@@ -235,7 +236,7 @@ impl Worker {
     fn deliver_publication(
         &mut self,
         env: &mut Env,
-        (from, count): (u16, Option<u32>),
+        (from, count): (ShardId, Option<u32>),
         publication: &Publication,
         wire: &mut impl Wire,
     ) {
@@ -278,8 +279,10 @@ impl Worker {
         if is_reserved(&publication.channel) {
             return 0;
         }
-        let (pubsub, sessions) = (&self.pubsub, &mut self.sessions);
-        let (mut receivers, mut in_doubt) = (0, Vec::new());
+        let pubsub = &self.pubsub;
+        let sessions = &mut self.sessions;
+        let mut receivers = 0;
+        let mut in_doubt = Vec::new();
         let event_db = database_of_channel(&publication.channel);
         for (conn, pattern) in
             pubsub.subscriptions.receivers(publication.topic, &publication.channel)
@@ -351,7 +354,8 @@ impl Worker {
         }
         if !conns.is_empty() {
             self.sessions.lost_subscribers += conns.len() as u64;
-            let (subscribers, reason) = (conns.len(), loss.reason());
+            let subscribers = conns.len();
+            let reason = loss.reason();
             tracing::warn!(subscribers, reason, "closed subscribers that may have missed messages");
         }
     }

@@ -1,7 +1,6 @@
 //! Tests replicas that have less memory than their primaries.
 
 use velodrome_engine::{Limits, Policy};
-use velodrome_ring::cluster::group_of;
 
 use super::{HistoryClient, SimCluster, TestConn};
 use crate::simulation::seeds::{all_seeds, each_seed};
@@ -49,7 +48,7 @@ fn write(
 fn min_replica_count(sim: &mut SimCluster<HistoryClient>, keys: &[String]) -> usize {
     let all: Vec<_> = (0..sim.nodes.len()).map(|at| sim.items(at)).collect();
     let count = |key: &String| {
-        let item_key = (velodrome_ring::slot(key.as_bytes()), key.clone().into_bytes());
+        let item_key = (velodrome_ring::key_slot(key.as_bytes()), key.clone().into_bytes());
         all.iter().filter(|items| items.contains_key(&item_key)).count()
     };
     keys.iter().map(count).min().expect("some writes were acknowledged")
@@ -59,7 +58,8 @@ fn min_replica_count(sim: &mut SimCluster<HistoryClient>, keys: &[String]) -> us
 fn primaries_reject_writes_before_a_replica_is_full_and_resume_after_a_flush() {
     each_seed("full replicas", 3, |seed| {
         let mut sim = cluster_with_small_node(seed, Policy::NoEviction);
-        let (client, mut stored) = (sim.connect_to(0), Vec::new());
+        let client = sim.connect_to(0);
+        let mut stored = Vec::new();
         for round in 0..60 {
             stored.extend(write(&mut sim, client, &format!("k{round}"), 50, 4_000));
         }
@@ -96,7 +96,7 @@ fn replica_rejects_what_it_cannot_store_and_catches_up_later() {
         let mut sim = cluster_with_small_node(seed, Policy::NoEviction);
         let client = sim.connect_to(0);
         let is_replica = |sim: &SimCluster<HistoryClient>, tag: &String| {
-            let group = group_of(velodrome_ring::slot(tag.as_bytes()));
+            let group = velodrome_ring::key_slot(tag.as_bytes()).group();
             sim.cluster.holders(group).any(|it| it.node.0 as usize - 1 == SMALL)
         };
         let mut tags = (0..).map(|number| format!("{{{number}}}"));
@@ -120,7 +120,8 @@ fn a_replica_with_lower_limits_for_items_and_values_loses_nothing() {
             Limits { items_max: Some(20), value_len_max: 100, ..*shard.store.engine().limits() };
         shard.store.engine_mut().set_limits(limits).expect("the limits are valid");
     }
-    let (client, mut stored) = (sim.connect_to(0), Vec::new());
+    let client = sim.connect_to(0);
+    let mut stored = Vec::new();
     for round in 0..20 {
         stored.extend(write(&mut sim, client, &format!("k{round}"), 20, 9_000));
     }

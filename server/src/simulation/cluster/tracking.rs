@@ -2,7 +2,6 @@
 
 use velodrome_config::ReadPreference;
 use velodrome_ring::NodeId;
-use velodrome_ring::cluster::group_of;
 
 use super::order::drop_leases;
 use super::{HistoryClient, SimCluster, TestConn};
@@ -33,8 +32,7 @@ fn replica_reader(sim: &mut Sim, options: &str) -> TestConn {
 /// A key of which the first node has a replica.
 fn replicated_key(sim: &Sim) -> String {
     let is_replicated = |key: &String| {
-        let group =
-            &sim.cluster.groups[usize::from(group_of(velodrome_ring::slot(key.as_bytes())))];
+        let group = &sim.cluster.groups[velodrome_ring::key_slot(key.as_bytes()).group().index()];
         sim.primary_of(key) != 0 && group.core(NodeId(1)).is_some()
     };
     (0..).map(|number| format!("key:{number}")).find(is_replicated).expect("there are many keys")
@@ -44,7 +42,8 @@ fn replicated_key(sim: &Sim) -> String {
 fn reads_from_a_replica_are_invalidated() {
     each_seed("tracked replica reads", 1, |seed| {
         let mut sim = Sim::formed(seed);
-        let (key, writer) = (replicated_key(&sim), sim.connect_to(1));
+        let key = replicated_key(&sim);
+        let writer = sim.connect_to(1);
         let reader = replica_reader(&mut sim, "");
         let one = invalidation_of(&key);
         for (write, wait_ms, expected) in [
@@ -67,7 +66,8 @@ fn reads_from_a_replica_are_invalidated() {
 fn a_replica_invalidates_what_a_bcast_client_has_read() {
     each_seed("BCAST replica reads", 1, |seed| {
         let mut sim = Sim::formed(seed);
-        let (key, writer) = (replicated_key(&sim), sim.connect_to(1));
+        let key = replicated_key(&sim);
+        let writer = sim.connect_to(1);
         let reader = replica_reader(&mut sim, "BCAST");
         received(&mut sim, reader, 300);
         sim.request(reader, &format!("GET {key}"));
@@ -84,7 +84,8 @@ fn invalidations_overtake_a_blocked_command_but_no_read() {
         for (owner, command) in
             [(0, "BLPOP jobs 0"), (2, "XREAD BLOCK 0 STREAMS events $"), (1, "WAIT 2 0")]
         {
-            let (key, reader) = (sim.key_on_node(owner), sim.connect_to(0));
+            let key = sim.key_on_node(owner);
+            let reader = sim.connect_to(0);
             sim.request(reader, "HELLO 3\nCLIENT TRACKING ON");
             if command.starts_with("WAIT") {
                 let until_ms = sim.now_ms + 1_000;
@@ -103,7 +104,8 @@ fn invalidations_overtake_a_blocked_command_but_no_read() {
 fn a_read_that_waits_for_a_lease_flushes_no_cache() {
     each_seed("tracked retries", 2, |seed| {
         let mut sim = Sim::formed(seed);
-        let (key, writer) = (sim.key_on_node(0), sim.connect_to(0));
+        let key = sim.key_on_node(0);
+        let writer = sim.connect_to(0);
         let readers = [0, 0, 1].map(|node| sim.connect_to(node));
         for reader in readers {
             sim.request(reader, "HELLO 3\nCLIENT TRACKING ON");

@@ -30,8 +30,8 @@ pub(super) fn assert_serializable(node: &Node, clients: &[usize], histories: &Hi
     }
 }
 
-/// The same for clients that reconnect, so that only real time orders their operations. One that was
-/// rejected must not have run.
+/// Panics unless a serial order explains the operations of clients that reconnect, which only real
+/// time orders. An operation that was rejected must not have run.
 pub(crate) fn assert_serializable_in_real_time(operations: &[Operation]) {
     let accepted = operations.iter().filter(|it| !it.reply().is_some_and(Reply::is_error));
     let histories: Vec<_> = accepted.map(std::slice::from_ref).collect();
@@ -69,7 +69,8 @@ pub(super) fn describe(histories: &Histories<'_>, unmarked: &[usize]) -> String 
 fn check(histories: &Histories<'_>) -> Result<(), Vec<usize>> {
     let start = State { completed: vec![0; histories.len()], model: Model::default() };
     let mut longest = start.completed.clone();
-    let (mut stack, mut visited) = (vec![start], HashSet::new());
+    let mut stack = vec![start];
+    let mut visited = HashSet::new();
     while let Some(state) = stack.pop() {
         if visited.contains(&state) {
             continue;
@@ -249,7 +250,8 @@ mod tests {
     #[test]
     fn write_skew_between_scripts_is_rejected() {
         let script = |read: &str, written: &str| {
-            let (even, odd) = (format!("INCR {written}"), "LLEN l".into());
+            let even = format!("INCR {written}");
+            let odd = "LLEN l".into();
             let steps = vec![Step::Branch { key: read.into(), even, odd }];
             Request::Script { declared: Vec::new(), steps }
         };

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
+use velodrome_ids::ShardId;
 use velodrome_net::{Chunk, ConnId, Event};
 
 use super::instructions::uncounted;
@@ -123,7 +124,8 @@ impl<F: Fn(&mut SmallRng) -> Vec<String>> Machine<F> {
 
     /// Runs until this many pipelines have their replies.
     pub(super) fn run(&mut self, pipelines: u64) -> Counts {
-        let (batches, number) = (self.batches(), self.draw_number());
+        let batches = self.batches();
+        let number = self.draw_number();
         self.counts = Counts::default();
         for _ in 0..STEPS_MAX {
             if self.counts.pipelines >= pipelines {
@@ -158,7 +160,8 @@ impl<F: Fn(&mut SmallRng) -> Vec<String>> Machine<F> {
 
     /// Lets a shard do the next phase of its turn. Returns whether it may have woken others.
     fn step(&mut self, id: usize) -> bool {
-        let (now_ns, cpu) = (self.now_ns, &mut self.cpus[id]);
+        let now_ns = self.now_ns;
+        let cpu = &mut self.cpus[id];
         let mut answered = Vec::new();
         cpu.turn.wire.set_time(now_ns, false);
         let (phase, duration_ns) = match cpu.phase {
@@ -186,7 +189,8 @@ impl<F: Fn(&mut SmallRng) -> Vec<String>> Machine<F> {
                 (Phase::Sent, cpu.new_work_ns())
             }
             Phase::Sent => {
-                let (has_work, spins) = (cpu.turn.has_work(), cpu.turn.shard.awaits_other_shards());
+                let has_work = cpu.turn.has_work();
+                let spins = cpu.turn.shard.awaits_other_shards();
                 if self.load.lends {
                     cpu.turn.lend_store();
                 }
@@ -225,7 +229,10 @@ impl<F: Fn(&mut SmallRng) -> Vec<String>> Machine<F> {
 
     fn wake_others(&mut self) {
         let now_ns = self.now_ns;
-        for (id, cpu) in (0..).zip(&mut self.cpus).filter(|(_, cpu)| cpu.next_ns.is_none()) {
+        for (id, cpu) in ShardId::all(self.cpus.len())
+            .zip(&mut self.cpus)
+            .filter(|(_, cpu)| cpu.next_ns.is_none())
+        {
             let spins_until_ns = match cpu.phase {
                 Phase::Polling { spins_until_ns, .. } if cpu.turn.endpoint().has_work() => {
                     spins_until_ns
