@@ -237,8 +237,8 @@ impl<'a> SpliceList<'a> {
         let mut removed = 0;
         self.iter().map(move |(range, bytes)| {
             let at = range.start - removed + inserted;
-            inserted = inserted + bytes.len();
-            removed = removed + range.len();
+            inserted += bytes.len();
+            removed += range.len();
             PlacedSplice { at, range, bytes }
         })
     }

@@ -69,6 +69,7 @@ impl Allowance {
     }
 
     /// Decides which job data to spare. Returns what the other engines must know, if anything.
+    #[expect(clippy::too_many_arguments, reason = "it takes the other parts one by one")]
     pub(crate) fn review(
         &mut self,
         now_ms: u64,

@@ -238,7 +238,7 @@ impl Directory {
         let mut number = 0;
         while let Some(rest) = at.checked_sub(self.page_lens[number] - jobs.in_page(number)) {
             at = rest;
-            number = number + 1;
+            number += 1;
         }
         let page = self.pages[number].as_ref().expect("a page with items exists");
         let lens =

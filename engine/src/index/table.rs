@@ -461,8 +461,8 @@ mod tests {
                     let fragment = rng.random_range(0..1 << FRAGMENT_BITS);
                     table.insert(Entry::new(Address(i as u64), fragment));
                 }
-                read = read + lines(&table);
-                entries = entries + table.len();
+                read += lines(&table);
+                entries += table.len();
             }
             println!("load {load_percent} %: {:.3} lines per hit", read as f64 / entries as f64);
             assert!(read * 100 < entries * lines_percent, "{read} lines, {entries} entries");

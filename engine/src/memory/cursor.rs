@@ -29,7 +29,7 @@ impl RecordCursor {
         };
         // The record may grow into its slack before the next step.
         self.serial = serial;
-        self.offset = self.offset + segments.len_with_slack(at);
+        self.offset += segments.len_with_slack(at);
         (!record.shape().is_dead()).then_some(at)
     }
 

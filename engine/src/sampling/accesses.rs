@@ -79,7 +79,7 @@ impl Sampling {
             && (!policy.has_ages() || policy.lru().last_used(before) <= accesses.epoch_tick);
         if accesses.wants_news && !is_news && accesses.until_sample > 0 {
             accesses.countdown = 1;
-            accesses.until_sample = accesses.until_sample - 1;
+            accesses.until_sample -= 1;
         } else {
             accesses.news += u64::from(accesses.wants_news && is_news);
             self.queue_access(at, after, dataset, policy, rng);

@@ -51,8 +51,8 @@ impl Reads {
     }
 
     pub(super) fn decay(&mut self, factor: f32) {
-        self.hits = self.hits * factor;
-        self.misses = self.misses * factor;
+        self.hits *= factor;
+        self.misses *= factor;
     }
 }
 

@@ -130,8 +130,8 @@ impl Prefixes {
             if is_guess(&report[at]) {
                 let items = take(&mut report[at].items);
                 let bytes = take(&mut report[at].bytes);
-                report[0].items = report[0].items + items;
-                report[0].bytes = report[0].bytes + bytes;
+                report[0].items += items;
+                report[0].bytes += bytes;
             }
         }
         let mean_bytes = stack.total().bytes / stack.total().items.max(1);
@@ -147,8 +147,8 @@ impl Prefixes {
                 });
             } else {
                 let prefix = &mut report[known.unwrap_or(OTHERS.into())];
-                prefix.items = prefix.items + 1;
-                prefix.bytes = prefix.bytes + bytes;
+                prefix.items += 1;
+                prefix.bytes += bytes;
             }
         }
         report
