@@ -168,6 +168,7 @@ impl Dataset {
     }
 
     /// The address of a live item with this hash.
+    #[inline(always)]
     pub(crate) fn find_live_by_hash(&self, hash: KeyHash, now_ms: u64) -> Option<Address> {
         self.index.find(hash, |at| !self.segments.record(at).is_expired(now_ms))
     }
