@@ -17,9 +17,10 @@
 //! failure may persist any subset of what was written after it. So if frame 7 is unreadable and a
 //! later frame records it as synced, the disk has lost data. Otherwise, 7 is a torn write.
 //!
-//! The `db` of an effect is a store, which `SWAPDB` does not change. The last [`DatabaseMap`] in the
-//! files assigns the stores to databases; without one, each has its own number. Replay therefore
-//! does not depend on where a swap stands among other changes, nor on how often it is recorded.
+//! The `db` of an effect is a physical database, which `SWAPDB` does not change. The last
+//! [`DatabaseMap`] in the files assigns the physical databases to databases; without one, each has
+//! its own number. Replay therefore does not depend on where a swap stands among other changes, nor
+//! on how often it is recorded.
 //!
 //! Each file begins with a record that has the number of its [`FORMAT`], so that a release refuses what it
 //! would misread. The header cannot have it: release 0.3.0 takes another header for damage, and truncates.
@@ -32,20 +33,20 @@ use core::ops::RangeInclusive;
 
 use velodrome_ids::Slot;
 
-use crate::change::{Change, Effect, Version};
 use crate::databases::DatabaseMap;
+use crate::effect::{Change, Effect};
+use crate::item::ValueRef;
 use crate::limits::FRAME_BYTES_MAX;
-use crate::ops::ValueRef;
+use crate::version::Version;
 
 /// The format of the records and of the values in them. Raise it with every change that an earlier
 /// release would misread, such as another layout of a data type. Files without a number have at most 6.
 pub const FORMAT: u64 = 6;
-/// The format's record renames this key to itself. Release 0.3.0 refuses any rename, and 0.4.0 ignores this one.
+/// The format's record renames this key to itself. Release 0.3.0 refuses any rename, and 0.4.0
+/// ignores this one.
 const FORMAT_KEY: &[u8] = b"format";
-const _: () = assert!(FORMAT == 6, "0.4.0 reads no number: add a record that it cannot decode");
 /// The longest records of a frame. The first frame of a file has the format's record too.
 pub const RECORDS_LEN_MAX: usize = FRAME_BYTES_MAX - 64;
-
 const FILE_MAGIC: [u8; 8] = *b"velolog1";
 const FRAME_MAGIC: [u8; 4] = *b"vfrm";
 /// Length of a frame's header.
@@ -57,6 +58,8 @@ const METADATA_MARKER: [u8; 4] = [0xff; 4];
 /// Marks a database map. Releases without it would load keys into the wrong databases, so it must
 /// be neither an effect nor metadata to them: they then reject the file.
 const DATABASE_MAP_MARKER: [u8; 4] = [0xfe, 0xff, 0xff, 0xff];
+
+const _: () = assert!(FORMAT == 6, "0.4.0 reads no number: add a record that it cannot decode");
 
 /// The header of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -136,7 +139,7 @@ pub fn push_metadata_head(len: usize, records: &mut Vec<u8>) {
     push(records, len, |records| records.extend(METADATA_MARKER));
 }
 
-/// Appends a record that assigns the stores to databases.
+/// Appends a record that assigns the physical databases to databases.
 pub fn push_database_map(databases: &DatabaseMap, records: &mut Vec<u8>) {
     push(records, 0, |records| {
         records.extend(DATABASE_MAP_MARKER.iter().chain(&databases.encode()))
@@ -170,7 +173,8 @@ pub fn effects<'a>(
             let (record, rest) = split.unwrap_or_default();
             let metadata = record.strip_prefix(&METADATA_MARKER);
             if let Some(bytes) = metadata.or_else(|| database_map(record).map(|_| record)) {
-                (records, _) = (rest, on_metadata(bytes));
+                records = rest;
+                on_metadata(bytes);
                 continue;
             }
             let mut effect = Effect::decode(record);
@@ -230,7 +234,8 @@ pub fn frame_header(
     header[8..16].copy_from_slice(&(len as u64).to_le_bytes());
     header[16..24].copy_from_slice(&number.to_le_bytes());
     header[24..].copy_from_slice(&synced.to_le_bytes());
-    let (mut checksum, mut pieces_len) = (checksum(run_id, &header[8..]), 0);
+    let mut checksum = checksum(run_id, &header[8..]);
+    let mut pieces_len = 0;
     for piece in pieces {
         checksum = crc32c::crc32c_append(checksum, piece.as_ref());
         pieces_len += piece.as_ref().len();
@@ -282,7 +287,8 @@ impl<'a> FrameRead<'a> {
             return Self::Invalid;
         }
         let records = &frame[FRAME_HEADER_LEN..FRAME_HEADER_LEN + records_len];
-        let (number, synced) = (read_u64(&header[16..]), read_u64(&header[24..]));
+        let number = read_u64(&header[16..]);
+        let synced = read_u64(&header[24..]);
         Self::Frame(Frame { number, synced, records, len })
     }
 }
@@ -305,7 +311,8 @@ pub fn find(run_id: u64, numbers: RangeInclusive<u64>, rest: &[u8]) -> Option<(u
 fn find_frame(run_id: u64, rest: &[u8], wants: impl Fn(u64, u64) -> bool) -> Option<(usize, u64)> {
     (0..rest.len()).step_by(FRAME_ALIGNMENT).find_map(|at| {
         let header = rest[at..].first_chunk::<FRAME_HEADER_LEN>()?;
-        let (number, synced) = (read_u64(&header[16..]), read_u64(&header[24..]));
+        let number = read_u64(&header[16..]);
+        let synced = read_u64(&header[24..]);
         // A value may contain many frame-like headers, and checksumming each would be slow.
         let is_found = wants(number, synced)
             && matches!(FrameRead::read(run_id, &rest[at..]), FrameRead::Frame(_));
@@ -331,14 +338,19 @@ mod tests {
 
     #[test]
     fn database_map_round_trips_unless_it_is_malformed() {
-        let (mut databases, mut records, mut found) = (DatabaseMap::default(), Vec::new(), None);
+        let mut databases = DatabaseMap::default();
+        let mut records = Vec::new();
+        let mut found = None;
         databases.swap(0, 1);
         databases.swap(1, 15);
         push_database_map(&databases, &mut records);
         assert_eq!(effects(&records, |metadata| found = database_map(metadata)).count(), 0);
         assert_eq!(found, Some(databases));
         *records.last_mut().expect("a record") = 1;
-        assert_eq!(effects(&records, |_| panic!("two databases share a store")).next(), Some(None));
+        assert_eq!(
+            effects(&records, |_| panic!("two databases share a physical database")).next(),
+            Some(None)
+        );
     }
 
     #[test]
@@ -376,7 +388,8 @@ mod tests {
                 };
                 assert!(needed > len && needed <= bytes.len());
             }
-            let (at, bit) = (rng.random_range(0..bytes.len()), 1 << rng.random_range(0..8));
+            let at = rng.random_range(0..bytes.len());
+            let bit = 1 << rng.random_range(0..8);
             let mut corrupted = bytes.clone();
             corrupted[at] ^= bit;
             assert!(

@@ -20,13 +20,13 @@ const LAST_RAW: u8 = 0b001;
 const LAST_COMPRESSED: u8 = 0b101;
 
 /// A dictionary, prepared for compressing.
-pub(super) struct EncodingTables(CDict<'static>);
+pub(crate) struct EncodingTables(CDict<'static>);
 
 /// A dictionary, prepared for decompressing.
-pub(super) struct DecodingTables(DDict<'static>);
+pub(crate) struct DecodingTables(DDict<'static>);
 
 /// Prepares a dictionary; `None` without memory.
-pub(super) fn prepare(dictionary: &[u8]) -> Option<(EncodingTables, DecodingTables)> {
+pub(crate) fn prepare(dictionary: &[u8]) -> Option<(EncodingTables, DecodingTables)> {
     let encoding = EncodingTables(CDict::try_create(dictionary, LEVEL)?);
     Some((encoding, DecodingTables(DDict::try_create(dictionary)?)))
 }
@@ -107,11 +107,13 @@ mod tests {
         let mut rng = SmallRng::seed_from_u64(1);
         let text: Vec<u8> = (0..64 << 10).map(|_| rng.random_range(b'a'..=b'p')).collect();
         let (encoding, decoding) = prepare(&text).expect("has memory");
-        let (mut encoder, mut decoder) = (Encoder::default(), Decoder::default());
+        let mut encoder = Encoder::default();
+        let mut decoder = Decoder::default();
         for len in (1..300).chain((300..=DICTIONARY_VALUE_BYTES_MAX).rev().step_by(97)) {
             let noise: Vec<u8> = (0..len).map(|_| rng.random()).collect();
             for (raw, shrinks) in [(&text[len..2 * len], true), (&noise[..], false)] {
-                let (block, mut decoded) = (encoder.encode(&encoding, raw), vec![0; len]);
+                let block = encoder.encode(&encoding, raw);
+                let mut decoded = vec![0; len];
                 assert!(len < 64 || shrinks == (block.len() < len), "{len}: {}", block.len());
                 decoder.decode(&decoding, block, &mut decoded);
                 assert_eq!(decoded, raw);

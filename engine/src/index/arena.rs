@@ -217,7 +217,8 @@ impl Arena {
         if buckets.count == 0 {
             return;
         }
-        let (line, size) = (self.line_of(&buckets), size_for(buckets.count));
+        let line = self.line_of(&buckets);
+        let size = size_for(buckets.count);
         self.allocated -= buckets.count;
         if self.last_block(size) == Some(line) {
             self.pop_block(size);
@@ -331,7 +332,8 @@ impl Arena {
 
     /// Unlinks a gap from the list of its size class.
     fn close_gap(&mut self, size: usize, line: u32) {
-        let (previous, next) = (self.word(line, PREVIOUS), self.word(line, NEXT));
+        let previous = self.word(line, PREVIOUS);
+        let next = self.word(line, NEXT);
         if previous == NONE {
             self.sizes[size].gap = next;
         } else {
@@ -354,13 +356,13 @@ impl Arena {
 
     /// Whether there are blocks to move or pages to release.
     #[inline]
-    pub(super) fn is_fragmented(&self) -> bool {
+    pub(crate) fn is_fragmented(&self) -> bool {
         self.is_wasteful() || self.sizes_to_release != 0 || !self.idle.is_empty()
     }
 
     /// While gaps waste too much, returns an entry of the last block of some size class; its table
     /// should then `fill` a gap. Removes up to `gaps` trailing gaps to reach that block.
-    pub(super) fn next_to_move(&mut self, gaps: &mut usize) -> Option<Entry> {
+    pub(crate) fn next_to_move(&mut self, gaps: &mut usize) -> Option<Entry> {
         while *gaps > 0 && self.is_wasteful() {
             let size = self.sizes_with_gaps.trailing_zeros() as usize;
             let last = self.last_block(size).expect("a gap is in a chunk");
@@ -401,7 +403,7 @@ impl Arena {
     }
 
     /// Releases pages that no block needs, in one bounded step. Returns the number of bytes.
-    pub(super) fn release_step(&mut self) -> usize {
+    pub(crate) fn release_step(&mut self) -> usize {
         if let Some(number) = self.idle.last().copied() {
             let released = self.release(number, 0);
             if released == 0 {
@@ -475,7 +477,8 @@ mod tests {
         }
         let mut waste = 0;
         for (size, of_size) in arena.sizes.iter().enumerate() {
-            let (lines, step) = (&mut lines[size], lines_of(size));
+            let lines = &mut lines[size];
+            let step = lines_of(size);
             let mut gap = of_size.gap;
             while gap != NONE {
                 assert!(arena.is_gap(gap));
@@ -565,7 +568,8 @@ mod tests {
     #[should_panic(expected = "a block of another engine")]
     fn freeing_a_block_of_another_engine_panics() {
         let [mut one, mut other] = [0; 2].map(|_| Arena::reserve(1 << 20).expect("reserves"));
-        let (block, _kept) = (one.take(4), other.take(4));
+        let block = one.take(4);
+        let _kept = other.take(4);
         other.free(block);
     }
 

@@ -9,59 +9,19 @@
 //! of a size class move into its gaps. The owner of such a table is found through the key of any of
 //! its entries.
 
-use crate::change::Effects;
-use crate::engine::Engine;
-use crate::index::directory::Directory;
-use crate::index::table::TABLE_BYTES_MAX;
-use crate::index::tree::Footprint;
-use crate::limits::{
-    CLOSED_GAPS_MAX, FRAGMENT_BITS, MOVED_TABLES_MAX, SLOT_COUNT, STEP_BYTES_MAX, TRIM_CHECKS_MAX,
-};
-use crate::stats::Work;
+use crate::index::{Directory, Footprint};
+use crate::limits::{FRAGMENT_BITS, SLOT_COUNT, TRIM_CHECKS_MAX};
 
 /// A trimming pass begins when removals from underfilled tables exceed 1/N of all items plus the
 /// number of tables.
 const TRIM_TRIGGER_SHARE: u64 = 32;
-/// Bits of a position below the store: those of the slot and the fragment.
-const STORE_SHIFT: u32 = SLOT_COUNT.ilog2() + FRAGMENT_BITS;
-
-impl<E: Effects> Engine<E> {
-    /// Trims a table, moves some into gaps, or releases memory that no table needs. Returns whether
-    /// there was anything to do.
-    #[inline]
-    pub(crate) fn compact_index_step(&mut self) -> bool {
-        if self.index.needs_trim() {
-            self.index.trim_step();
-            return true;
-        }
-        // Retired tables cannot be found through a key, so wait until they are drained.
-        self.index.footprint.arena.is_fragmented() && !self.index.is_draining() && self.close_gaps()
-    }
-
-    /// One bounded step of index defragmentation: moves tables into free blocks of the arena or, if
-    /// none need moving, returns unused pages to the operating system.
-    #[cold]
-    fn close_gaps(&mut self) -> bool {
-        let (mut work, mut gaps) = (Work::default(), CLOSED_GAPS_MAX);
-        while work.tables < MOVED_TABLES_MAX && work.bytes + TABLE_BYTES_MAX <= STEP_BYTES_MAX {
-            let Some(entry) = self.index.footprint.arena.next_to_move(&mut gaps) else { break };
-            let moved = self.index.fill_gap(self.hash_at(entry.address()));
-            assert!(moved > 0, "the last table of a size is in the index");
-            work.bytes += moved;
-            work.tables += 1;
-        }
-        if work.tables == 0 {
-            work.bytes = self.index.footprint.arena.release_step();
-        }
-        self.counters.longest_step.record_max(work);
-        true
-    }
-}
+/// Bits of a position below the physical database: those of the slot and the fragment.
+const PHYSICAL_DB_SHIFT: u32 = SLOT_COUNT.ilog2() + FRAGMENT_BITS;
 
 /// Progress of the pass that shrinks underfilled tables.
 #[derive(Debug, Default)]
 pub(super) struct Trimming {
-    /// Where the pass continues, `store | slot 14 | fragment 28`; 0 if none is under way.
+    /// Where the pass continues, `physical_db | slot 14 | fragment 28`; 0 if none is under way.
     at: u64,
     /// Number of tables checked by this pass, and by the previous one.
     checks: u64,
@@ -78,26 +38,28 @@ impl Trimming {
     /// Checks a few tables and shrinks at most one.
     pub(super) fn step(
         &mut self,
-        stores: &mut [Option<Box<Directory>>],
+        physical_dbs: &mut [Option<Box<Directory>>],
         footprint: &mut Footprint,
     ) {
         if self.at == 0 {
             footprint.underfilled_removals = 0;
         }
         for _ in 0..TRIM_CHECKS_MAX {
-            let store = self.at >> STORE_SHIFT;
-            let Some(directory) = stores.get_mut(store as usize) else {
-                (self.at, self.previous_checks) = (0, core::mem::take(&mut self.checks));
+            let physical_db = self.at >> PHYSICAL_DB_SHIFT;
+            let Some(directory) = physical_dbs.get_mut(physical_db as usize) else {
+                self.at = 0;
+                self.previous_checks = core::mem::take(&mut self.checks);
                 return;
             };
             let slot = (self.at >> FRAGMENT_BITS) as usize % SLOT_COUNT;
             let next = directory.as_ref().and_then(|it| it.next_filled(slot));
             let found = next.and_then(|next| Some((next, directory.as_mut()?.tree_mut(next)?)));
             let Some((next, tree)) = found else {
-                self.at = (store + 1) << STORE_SHIFT;
+                self.at = (physical_db + 1) << PHYSICAL_DB_SHIFT;
                 continue;
             };
-            let begin = (store << STORE_SHIFT) | (u64::from(next.number()) << FRAGMENT_BITS);
+            let begin =
+                (physical_db << PHYSICAL_DB_SHIFT) | (u64::from(next.number()) << FRAGMENT_BITS);
             let fragment = self.at.saturating_sub(begin) as u32;
             self.at = begin + u64::from(tree.leaf(fragment).1);
             self.checks += 1;
@@ -116,6 +78,7 @@ mod tests {
     use crate::index::bucket::Entry;
     use crate::limits::DATABASES_MAX;
     use crate::memory::Address;
+    use crate::stats::Work;
 
     fn entry(i: u64) -> Entry {
         Entry::new(Address(i), (i.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 36) as u32)
@@ -123,7 +86,9 @@ mod tests {
 
     /// Databases 0 and 15, each with a slot of one table and a slot of many. Two thirds of the
     /// items are removed again, so that some tables are underfilled.
-    fn underfilled_stores(footprint: &mut Footprint) -> [Option<Box<Directory>>; DATABASES_MAX] {
+    fn underfilled_physical_dbs(
+        footprint: &mut Footprint,
+    ) -> [Option<Box<Directory>>; DATABASES_MAX] {
         let mut dbs = [const { None }; DATABASES_MAX];
         for db in [0, DATABASES_MAX - 1] {
             let mut directory = Directory::new([0; SLOT_COUNT / 64], footprint);
@@ -157,8 +122,9 @@ mod tests {
     #[test]
     fn a_pass_leaves_no_underfilled_table() {
         let mut footprint = Footprint::reserve(16 << 20).expect("reserves");
-        let mut dbs = underfilled_stores(&mut footprint);
-        let (mut trimming, before) = (Trimming::default(), footprint.arena.allocated_bytes());
+        let mut dbs = underfilled_physical_dbs(&mut footprint);
+        let mut trimming = Trimming::default();
+        let before = footprint.arena.allocated_bytes();
         let underfilled_removals = footprint.underfilled_removals;
         assert!(
             underfilled_removals > 0

@@ -21,7 +21,6 @@ use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 
-use crate::change::Version;
 use crate::limits::{
     DATABASES_MAX, FREE_RESIDENT_SEGMENTS_MAX, SEGMENT_LEN_BYTES_MIN, STEP_BYTES_MAX,
     STEP_ITEMS_MAX,
@@ -33,6 +32,7 @@ use crate::memory::record::{
     copy_with_value,
 };
 use crate::stats::Work;
+use crate::version::Version;
 
 /// Segments are oversized if fewer than this many fit into the memory limit, unless they are short
 /// anyway.
@@ -82,7 +82,7 @@ pub(crate) enum Queue {
     Spared,
     /// Items that were compressed with a dictionary, or that it does not shorten.
     Compressed,
-    /// The same for replica slots.
+    /// Like `Compressed`, for replica slots.
     CompressedReplicas,
 }
 
@@ -181,7 +181,7 @@ pub(crate) struct Totals {
     /// Bytes and number of live records, by queue.
     live_bytes_by_queue: [u64; QUEUES],
     items_by_queue: [u64; QUEUES],
-    live_bytes_by_store: [u64; DATABASES_MAX],
+    live_bytes_by_physical_db: [u64; DATABASES_MAX],
     pub(crate) live_bytes: u64,
     /// Bytes filled, excluding the scanned fronts.
     used_bytes: u64,
@@ -205,24 +205,24 @@ impl Totals {
         (self.live_bytes_by_queue[queue as usize], self.items_by_queue[queue as usize])
     }
 
-    /// Bytes of a store's live records.
-    pub(crate) fn live_bytes_of(&self, store: u8) -> u64 {
-        self.live_bytes_by_store[usize::from(store)]
+    /// Bytes of a physical database's live records.
+    pub(crate) fn live_bytes_of(&self, physical_db: u8) -> u64 {
+        self.live_bytes_by_physical_db[usize::from(physical_db)]
     }
 
     #[inline(always)]
-    fn add_record(&mut self, queue: Queue, store: u8, len: usize) {
+    fn add_record(&mut self, queue: Queue, physical_db: u8, len: usize) {
         self.live_bytes_by_queue[queue as usize] += len as u64;
         self.items_by_queue[queue as usize] += 1;
-        self.live_bytes_by_store[usize::from(store) % DATABASES_MAX] += len as u64;
+        self.live_bytes_by_physical_db[usize::from(physical_db) % DATABASES_MAX] += len as u64;
         self.live_bytes += len as u64;
     }
 
     #[inline(always)]
-    fn remove_record(&mut self, queue: Queue, store: u8, len: usize) {
+    fn remove_record(&mut self, queue: Queue, physical_db: u8, len: usize) {
         self.live_bytes_by_queue[queue as usize] -= len as u64;
         self.items_by_queue[queue as usize] -= 1;
-        self.live_bytes_by_store[usize::from(store) % DATABASES_MAX] -= len as u64;
+        self.live_bytes_by_physical_db[usize::from(physical_db) % DATABASES_MAX] -= len as u64;
         self.live_bytes -= len as u64;
     }
 }
@@ -416,7 +416,8 @@ impl Segments {
         }
         self.serial += 1;
         let serial = self.serial;
-        let (state, opened_ms) = (State::Open, self.now_ms);
+        let state = State::Open;
+        let opened_ms = self.now_ms;
         self.segments[next as usize] = Segment {
             state,
             queue,
@@ -426,7 +427,8 @@ impl Segments {
             was_resident,
             ..FREE
         };
-        let (segments, others) = (&self.segments, &mut self.queues[queue as usize]);
+        let segments = &self.segments;
+        let others = &mut self.queues[queue as usize];
         if others.len() > 2 * segments.len() {
             others.retain(|(number, serial)| segments[*number as usize].serial == *serial);
         }
@@ -507,10 +509,10 @@ impl Segments {
         }
     }
 
-    /// Allocates `len` bytes for a record of `store` at the end of the queue's open or spare
+    /// Allocates `len` bytes for a record of `physical_db` at the end of the queue's open or spare
     /// segment, in which they must fit.
     #[inline(always)]
-    pub(crate) fn append(&mut self, queue: Queue, store: u8, len: usize) -> Address {
+    pub(crate) fn append(&mut self, queue: Queue, physical_db: u8, len: usize) -> Address {
         let spare = self.spare[queue as usize];
         let fits = self.space_in(spare) >= len;
         let number = if fits { spare } else { self.open[queue as usize] };
@@ -519,7 +521,7 @@ impl Segments {
         let offset = segment.used as usize;
         segment.used += len as u32;
         segment.live += len as u32;
-        self.totals.add_record(queue, store, len);
+        self.totals.add_record(queue, physical_db, len);
         self.totals.used_bytes += len as u64;
         assert!(segment.used as usize <= self.segment_len, "space was reserved");
         if offset / PREFAULT_LEN != (offset + len) / PREFAULT_LEN {
@@ -574,8 +576,10 @@ impl Segments {
 
     /// Allocates a new record. `can_allocate` must have returned true.
     #[inline(always)]
-    pub(crate) fn allocate(&mut self, queue: Queue, store: u8, len: usize) -> Address {
-        let Some(at) = self.reusable(queue, len) else { return self.append(queue, store, len) };
+    pub(crate) fn allocate(&mut self, queue: Queue, physical_db: u8, len: usize) -> Address {
+        let Some(at) = self.reusable(queue, len) else {
+            return self.append(queue, physical_db, len);
+        };
         let dead = self.record(at);
         debug_assert!(dead.shape().is_dead() && dead.shape().len() == len);
         // Dead records are scattered, so without a prefetch the next write would miss the CPU
@@ -587,7 +591,7 @@ impl Segments {
         self.free_records.set_top(queue, len, next);
         let segment = &mut self.segments[byte_offset(at) >> self.len_bits];
         segment.live += len as u32;
-        self.totals.add_record(segment.queue, store, len);
+        self.totals.add_record(segment.queue, physical_db, len);
         at
     }
 
@@ -598,7 +602,8 @@ impl Segments {
 
     /// Copies a record unchanged.
     pub(crate) fn copy(&mut self, from: Address, to: Address, len: usize) {
-        let (from, to) = (byte_offset(from), byte_offset(to));
+        let from = byte_offset(from);
+        let to = byte_offset(to);
         self.mapping.bytes_mut().copy_within(from..from + len, to);
     }
 
@@ -630,7 +635,8 @@ impl Segments {
 
     /// The length of a record together with its slack.
     pub(crate) fn len_with_slack(&self, at: Address) -> usize {
-        let ((number, offset), len) = (self.locate(at), self.record(at).shape().len());
+        let (number, offset) = self.locate(at);
+        let len = self.record(at).shape().len();
         match self.records(number, offset + len).next() {
             Some((_, next)) if next.shape().is_slack() => len + next.shape().len(),
             _ => len,
@@ -667,16 +673,17 @@ impl Segments {
     }
 
     fn resize_live(&mut self, at: Address, old_len: usize, len: usize) {
-        let store = self.record(at).shape().store();
+        let physical_db = self.record(at).shape().physical_db();
         let segment = &mut self.segments[byte_offset(at) >> self.len_bits];
         segment.live = segment.live - old_len as u32 + len as u32;
-        self.totals.remove_record(segment.queue, store, old_len);
-        self.totals.add_record(segment.queue, store, len);
+        self.totals.remove_record(segment.queue, physical_db, old_len);
+        self.totals.add_record(segment.queue, physical_db, len);
     }
 
     /// Marks a record as dead and puts it on its free list.
     pub(crate) fn free_record(&mut self, at: Address) {
-        let (number, len) = (self.locate(at).0, self.record(at).shape().len());
+        let number = self.locate(at).0;
+        let len = self.record(at).shape().len();
         self.mark_dead(at, number, len);
         let Segment { serial, state, queue, front, .. } = *self.segment(number);
         // A link to a record in the front would be invalid and would cut off the stack below it.
@@ -705,10 +712,10 @@ impl Segments {
     pub(crate) fn mark_dead(&mut self, at: Address, number: u32, len: usize) {
         debug_assert!(!self.record(at).shape().is_dead());
         debug_assert_eq!((number, len), (self.locate(at).0, self.record(at).shape().len()));
-        let store = self.record_mut(at).set_dead();
+        let physical_db = self.record_mut(at).set_dead();
         let segment = &mut self.segments[number as usize];
         segment.live -= len as u32;
-        self.totals.remove_record(segment.queue, store, len);
+        self.totals.remove_record(segment.queue, physical_db, len);
         if segment.live == 0 {
             self.free_if_unused(number);
         }
@@ -719,7 +726,8 @@ impl Segments {
     #[inline(never)]
     fn free_if_unused(&mut self, number: u32) {
         let Segment { state, queue, .. } = *self.segment(number);
-        let (open, spare) = (&mut self.open[queue as usize], &mut self.spare[queue as usize]);
+        let open = &mut self.open[queue as usize];
+        let spare = &mut self.spare[queue as usize];
         if *spare == Some(number) {
             *spare = None;
         } else if *open == Some(number) && queue != Queue::New {
@@ -781,7 +789,8 @@ impl Segments {
         self.totals.tail_bytes -= u64::from(tail);
         self.segments[number as usize] = FREE;
         self.free.push_back(number);
-        let (segments, queue) = (&self.segments, &mut self.queues[queue as usize]);
+        let segments = &self.segments;
+        let queue = &mut self.queues[queue as usize];
         while queue.front().is_some_and(|(first, of)| segments[*first as usize].serial != *of) {
             queue.pop_front();
         }
@@ -825,7 +834,8 @@ impl Segments {
     /// Releases pages of a free segment in one bounded step. Returns the number of bytes.
     pub(crate) fn release_step(&mut self) -> usize {
         let Some(number) = self.free.front().filter(|_| self.is_releasing()) else { return 0 };
-        let (start, from) = ((*number as usize) << self.len_bits, self.released_bytes);
+        let start = (*number as usize) << self.len_bits;
+        let from = self.released_bytes;
         let to = self.segment_len().min(from + STEP_BYTES_MAX);
         self.mapping.release(start + from..start + to);
         self.released_bytes = to % self.segment_len();
@@ -850,7 +860,8 @@ mod tests {
 
     fn append(segments: &mut Segments, key: &[u8], value: &[u8]) -> Address {
         let shape = Shape::new(0, (key.len(), value.len()), &Meta::default());
-        let (version, scheduled_expiry) = (Version(1), None);
+        let version = Version(1);
+        let scheduled_expiry = None;
         let header = Header { version, shape, tag: 0, scheduled_expiry, client_flags: 0, key };
         let len = shape.len();
         if !segments.has_space(Queue::New, len) {
@@ -910,7 +921,8 @@ mod tests {
     fn dead_records_of_evacuating_or_freed_segments_are_not_reused() {
         let mut segments = Segments::reserve(LEN, 8 * LEN as u64).expect("reserves");
         let at: Vec<_> = (0..64_u8).map(|i| append(&mut segments, &[i], &[i; 2015])).collect();
-        let (first, len) = (segments.locate(at[0]).0, segments.record(at[0]).shape().len());
+        let first = segments.locate(at[0]).0;
+        let len = segments.record(at[0]).shape().len();
         segments.set_reuse(true);
         segments.free_record(at[40]);
         segments.free_record(at[1]);

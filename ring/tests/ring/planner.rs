@@ -659,7 +659,7 @@ fn a_node_that_leaves_stays_while_its_groups_need_it_for_a_majority() {
         cluster.apply(Change::Down { member: failing, is_down: true });
         for now_ms in (0..3 * REPLACE_MS).step_by(100) {
             plan(&mut cluster, now_ms);
-            let groups = (0..).zip(&cluster.groups);
+            let groups = GroupId::all().zip(&cluster.groups);
             let proposals = groups.flat_map(|(group, state)| {
                 let proposals = proposals_of_replicas(&cluster, &state.configuration);
                 proposals.into_iter().map(move |proposal| (group, proposal))

@@ -182,6 +182,7 @@ mod tests {
 
     use super::*;
     use crate::errors::MAXCLIENTS;
+    use crate::errors::error_in;
 
     #[test]
     fn every_server_error_is_counted_in_every_protocol_and_in_exec() {
@@ -192,10 +193,10 @@ mod tests {
             for proto in formats.map(Proto::Memcached).into_iter().chain([Proto::Resp2]) {
                 let mut reply = Vec::new();
                 Encoder::new(&mut reply, proto).error(&error);
-                calls.record_reply(find(b"set").unwrap(), &reply);
+                calls.failed(find(b"set").unwrap(), error_in(&reply).unwrap());
             }
             calls.error(&error_prefix(&[REFUSED_EXEC, error.as_bytes()].concat()));
-            calls.record_reply(find(b"set").unwrap(), b"SERVER_ERROR object too large\r\n");
+            assert_eq!(error_in(b"SERVER_ERROR object too large\r\n"), None);
             assert_eq!(calls.known_errors.server_errors().collect::<Vec<_>>(), [(code, 4)]);
             assert_eq!(calls.errors["EXECABORT"], 1, "as in Redis");
         }
