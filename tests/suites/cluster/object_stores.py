@@ -218,18 +218,23 @@ def machine_never_stands_in(velodrome: str) -> None:
             "failing": "credential_process = /bin/false",
             "orphan": f"role_arn = {role}\nsource_profile = gone",
             "logged-out": "sso_account_id = 123456789012",
+            "console": "login_session = arn:aws:iam::123456789012:user/ann",
+            "portal": "sso_start_url = https://portal.invalid",
+            "roleless": "source_profile = keys",
+            "indented": "  aws_access_key_id: indented\n  aws_secret_access_key = secret",
         }
         text = "".join(f"[profile {name}]\n{lines}\n" for name, lines in profiles.items())
         (tool.directory / ".aws/config").write_text("\ufeff" + text, newline="\r\n")
         for variable in "AWS_PROFILE", "AWS_DEFAULT_PROFILE":
-            for name, signer in ("production", "instance0"), ("keys", "own"), ("process", "process"):
+            for name, signer in ("production", "instance0"), ("keys", "own"), ("process", "process"), ("indented", "indented"):
                 tool.run(*BACKUP, node=node, env={variable: name})
                 equal(store.signers[0], signer)
                 store.signers.clear()
             tool.run(*BACKUP, node=node, env={variable: "prod"}, code=2, says="the profile prod is neither in")
         for env in [
-            *({"AWS_PROFILE": name} for name in ("half", "failing", "orphan", "logged-out")),
+            *({"AWS_PROFILE": name} for name in ("half", "failing", "orphan", "logged-out", "console", "portal", "roleless")),
             {"AWS_ACCESS_KEY_ID": "own"},
+            {"AWS_ACCESS_KEY_ID": "own", "AWS_PROFILE": "keys"},
             {"AWS_SHARED_CREDENTIALS_FILE": "unmounted"},
             {"AWS_WEB_IDENTITY_TOKEN_FILE": "token"},
             {"AWS_WEB_IDENTITY_TOKEN_FILE": "token", "AWS_ROLE_ARN": role},
@@ -249,7 +254,8 @@ def finds_endpoints_and_roles(velodrome: str) -> None:
         }.items():
             tool.env |= env
             store.signers.clear()
-            tool.run(*BACKUP, node=node)
+            absent = {} if issuer == "instance" else {"AWS_SHARED_CREDENTIALS_FILE": "absent"}
+            tool.run(*BACKUP, node=node, env=absent)
             equal(store.signers[:2], [f"{issuer}0", f"{issuer}1"])
         tool.run(*BACKUP, node=node, env={"AWS_PROFILE": "misspelt"}, code=2, says="needs credentials")
 

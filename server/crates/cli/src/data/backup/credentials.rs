@@ -1,4 +1,4 @@
-//! The selected AWS profile, and the credentials that reqsign's providers find for it.
+//! The selected AWS profile, and the credentials that one of reqsign's providers finds for it.
 
 use std::collections::HashMap;
 use std::error::Error as _;
@@ -12,8 +12,9 @@ use bytes::Bytes;
 use futures_executor::block_on;
 use reqsign_aws_core::{
     AssumeRoleWithWebIdentityCredentialProvider as WebIdentity, Credential,
-    DefaultCredentialProvider, ECSCredentialProvider, IMDSv2CredentialProvider,
-    ProcessCredentialProvider, SharedConfig,
+    DefaultCredentialProvider, ECSCredentialProvider, EnvCredentialProvider,
+    IMDSv2CredentialProvider, ProcessCredentialProvider, ProfileCredentialProvider,
+    SSOCredentialProvider, SharedConfig,
 };
 use reqsign_core::time::Timestamp;
 use reqsign_core::{
@@ -36,20 +37,36 @@ const ATTEMPTS_MAX: u32 = 3;
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Amazon offers new credentials at least this long before the old ones expire.
 const RENEWAL_MARGIN: Duration = Duration::from_secs(300);
+/// With one of these, a profile means an identity of its own, even if the rest of it is missing.
+const IDENTITY_SETTINGS: [&str; 9] = [
+    "aws_access_key_id",
+    "aws_secret_access_key",
+    "aws_session_token",
+    "credential_source",
+    "source_profile",
+    "mfa_serial",
+    "sso_session",
+    "sso_start_url",
+    "sso_region",
+];
+
+type Provider = Box<dyn ProvideCredentialDyn<Credential = Credential>>;
 
 /// The selected profile in the files of Amazon's tools.
 pub(super) struct Profile {
+    host: Host,
     settings: reqsign_aws_core::Profile,
     /// The section that its `services` names.
     services: Option<reqsign_aws_core::Profile>,
-    /// What was selected, but does not exist.
-    missing: Option<String>,
+    exists: bool,
+    /// Whether the file of credentials has an access key for it; `None` if there is no such file.
+    has_key_in_credentials: Option<bool>,
 }
 
 /// Who signs the requests.
 pub(super) struct Identity {
     context: Context,
-    providers: Vec<Box<dyn ProvideCredentialDyn<Credential = Credential>>>,
+    provider: Provider,
     current: Credential,
 }
 
@@ -57,36 +74,29 @@ impl Profile {
     pub(super) fn read() -> Result<Self, Failure> {
         let name = ["AWS_PROFILE", "AWS_DEFAULT_PROFILE"].into_iter().find_map(variable);
         let name = name.unwrap_or_else(|| "default".into());
-        let context = context(variables());
-        let path_of = |name: &str, default: &str| {
-            let path = variable(name).unwrap_or_else(|| default.into());
-            context.expand_home_dir(&path).unwrap_or(path)
-        };
-        let config = path_of("AWS_CONFIG_FILE", "~/.aws/config");
-        let keys = path_of("AWS_SHARED_CREDENTIALS_FILE", "~/.aws/credentials");
+        let host = Host::new();
+        let (Host { config, credentials }, context) = (&host, host.context(variables()));
         let load = |files: SharedConfig| {
             block_on(files.load(&context))
-                .map_err(|error| usage_error(format!("{config} or {keys}: {error}")))
+                .map_err(|error| usage_error(format!("{config} or {credentials}: {error}")))
         };
-        let settings = load(SharedConfig::new().with_profile(&name))?;
+        let selected = SharedConfig::new().with_profile(&name);
+        let settings = load(selected.clone())?;
+        let in_credentials = load(selected.with_config_file("/dev/null"))?;
         // reqsign returns only profiles, but in a file of credentials it takes any section for one.
-        let section = |name| SharedConfig::new().with_credentials_file(&config).with_profile(name);
+        let section = |name| SharedConfig::new().with_credentials_file(config).with_profile(name);
         let services = settings.get("services").map(|it| load(section(format!("services {it}"))));
+        let services = services.transpose()?;
 
         // To reqsign, a profile or file that it cannot find is an empty one.
-        let config_text = read_file(&config, "AWS_CONFIG_FILE")?;
-        let keys_text = read_file(&keys, "AWS_SHARED_CREDENTIALS_FILE")?;
+        let config_text = read_file(config, "AWS_CONFIG_FILE")?;
+        let credentials_text = read_file(credentials, "AWS_SHARED_CREDENTIALS_FILE")?;
         let exists = name == "default"
             || config_text.is_some_and(|it| has_section(&it, &format!("profile {name}")))
-            || keys_text.as_ref().is_some_and(|it| has_section(it, &name));
-        let missing = if !exists {
-            Some(format!("the profile {name} is neither in {config} nor in {keys}"))
-        } else if keys_text.is_none() && variable("AWS_SHARED_CREDENTIALS_FILE").is_some() {
-            Some(format!("{keys} does not exist"))
-        } else {
-            None
-        };
-        Ok(Self { settings, services: services.transpose()?, missing })
+            || credentials_text.as_ref().is_some_and(|it| has_section(it, &name));
+        let has_key_in_credentials =
+            credentials_text.map(|_| in_credentials.get("aws_access_key_id").is_some());
+        Ok(Self { host, settings, services, exists, has_key_in_credentials })
     }
 
     /// Also from the variables.
@@ -106,14 +116,42 @@ impl Profile {
         s3_setting(&self.settings, "addressing_style")
     }
 
-    /// Why the role of this container or machine must not be used: it would stand in for another identity.
-    fn other_identity(&self) -> Option<String> {
-        let variables = ["AWS_ACCESS_KEY_ID", "AWS_WEB_IDENTITY_TOKEN_FILE"];
-        let settings = ["aws_access_key_id", "credential_process", "sso_session", "sso_account_id"];
-        let given = variables.into_iter().find(|it| variable(it).is_some());
-        let given = given.or(settings.into_iter().find(|it| self.settings.get(it).is_some()));
-        let incomplete = given.map(|it| format!("{it} is set, but its identity is incomplete"));
-        self.missing.clone().or(incomplete)
+    /// The first source of credentials that is configured, in the order of the AWS CLI, and what selects it. No
+    /// other is asked if it fails, because that would be another identity.
+    fn provider(&self) -> Result<(&'static str, Provider), String> {
+        let (Host { config, credentials }, name) = (&self.host, self.settings.name());
+        let has = |setting: &str| self.settings.get(setting).is_some();
+        let is_set = |name: &str| variable(name).is_some();
+        let other_setting = IDENTITY_SETTINGS.into_iter().find(|it| has(it));
+        Ok(if is_set("AWS_ACCESS_KEY_ID") {
+            ("AWS_ACCESS_KEY_ID", Box::new(EnvCredentialProvider::new()))
+        } else if !self.exists {
+            return Err(format!("the profile {name} is neither in {config} nor in {credentials}"));
+        } else if has("role_arn") {
+            // Only the default chain follows a role to its source, and it ends there.
+            ("role_arn", Box::new(DefaultCredentialProvider::new()))
+        } else if is_set("AWS_WEB_IDENTITY_TOKEN_FILE") || has("web_identity_token_file") {
+            ("a web identity", Box::new(WebIdentity::new()))
+        } else if has("sso_account_id") || has("sso_role_name") {
+            ("an SSO login", Box::new(SSOCredentialProvider::default()))
+        } else if self.has_key_in_credentials == Some(true) {
+            ("aws_access_key_id", Box::new(ProfileCredentialProvider::new()))
+        } else if has("login_session") {
+            return Err(format!("the login_session of the profile {name} is not supported"));
+        } else if has("credential_process") {
+            ("credential_process", Box::new(ProcessCredentialProvider::new()))
+        } else if let Some(setting) = other_setting {
+            (setting, Box::new(ProfileCredentialProvider::new()))
+        } else if is_set("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI")
+            || is_set("AWS_CONTAINER_CREDENTIALS_FULL_URI")
+        {
+            ("the container's role", Box::new(ECSCredentialProvider::new()))
+        } else if is_set("AWS_SHARED_CREDENTIALS_FILE") && self.has_key_in_credentials.is_none() {
+            // Nobody has chosen the machine's role, unlike that of a pod, and a secret may have failed to mount.
+            return Err(format!("{credentials} does not exist"));
+        } else {
+            ("the instance's role", Box::new(IMDSv2CredentialProvider::new()))
+        })
     }
 }
 
@@ -138,28 +176,12 @@ impl Identity {
         let session = profile.settings.get("role_session_name").unwrap_or("velodrome");
         variables.entry("AWS_ROLE_SESSION_NAME".into()).or_insert(session.into());
 
-        // The end of reqsign's default chain skips a provider that fails, and so would reach the machine's role.
-        // Its providers are therefore asked one by one, unless they are the source of a profile's role.
-        let mut chain = DefaultCredentialProvider::builder();
-        if profile.settings.get("role_arn").is_none() {
-            chain = chain.no_web_identity().no_process().no_ecs().no_imds();
-        }
-        let mut providers: Vec<Box<dyn ProvideCredentialDyn<Credential = Credential>>> =
-            vec![Box::new(chain.build())];
-        if profile.missing.is_none() {
-            providers.push(Box::new(WebIdentity::new()));
-            providers.push(Box::new(ProcessCredentialProvider::new()));
-        }
-        let other_identity = profile.other_identity();
-        if other_identity.is_none() {
-            providers.push(Box::new(ECSCredentialProvider::new()));
-            providers.push(Box::new(IMDSv2CredentialProvider::new()));
-        }
-        let mut identity =
-            Self { context: context(variables), providers, current: Credential::default() };
+        let (source, provider) = profile.provider().map_err(no_credentials)?;
+        let context = profile.host.context(variables);
+        let mut identity = Self { context, provider, current: Credential::default() };
         let found = identity.request().map_err(no_credentials)?;
-        let cause = other_identity.unwrap_or("instance roles are disabled".into());
-        identity.current = found.ok_or_else(|| no_credentials(cause))?;
+        identity.current =
+            found.ok_or_else(|| no_credentials(format!("{source} is incomplete or disabled")))?;
         Ok(identity)
     }
 
@@ -182,43 +204,64 @@ impl Identity {
         })
     }
 
-    /// Asks the first provider that is configured. Renewals ask only that one, so the identity never changes.
-    fn request(&mut self) -> Result<Option<Credential>, String> {
-        for at in 0..self.providers.len() {
-            let ask = || block_on(self.providers[at].provide_credential_dyn(&self.context));
-            let mut outcome = ask();
-            for attempt in 1..ATTEMPTS_MAX {
-                if outcome.as_ref().is_err_and(Error::is_retryable) {
-                    thread::sleep(RETRY_DELAY * attempt);
-                    outcome = ask();
-                }
-            }
-            if let Some(found) = outcome.map_err(|error| describe(&error))? {
-                self.providers = vec![self.providers.swap_remove(at)];
-                return Ok(Some(found));
+    fn request(&self) -> Result<Option<Credential>, String> {
+        let ask = || block_on(self.provider.provide_credential_dyn(&self.context));
+        let mut outcome = ask();
+        for attempt in 1..ATTEMPTS_MAX {
+            if outcome.as_ref().is_err_and(Error::is_retryable) {
+                thread::sleep(RETRY_DELAY * attempt);
+                outcome = ask();
             }
         }
-        Ok(None)
+        outcome.map_err(|error| describe(&error))
     }
 }
 
 /// reqsign's access to this machine. Everything blocks, so it needs no runtime.
-#[derive(Debug)]
-struct Host;
+#[derive(Clone, Debug)]
+struct Host {
+    /// The paths of the two files of Amazon's tools.
+    config: String,
+    credentials: String,
+}
 
-fn context(envs: HashMap<String, String>) -> Context {
-    Context::new()
-        .with_env(StaticEnv { home_dir: variable("HOME").map(Into::into), envs })
-        .with_crypto(RustCryptoProvider::new())
-        .with_file_read(Host)
-        .with_http_send(Host)
-        .with_command_execute(Host)
-        .with_sleep(Host)
+impl Host {
+    fn new() -> Self {
+        let context = Context::new().with_env(environment(HashMap::new()));
+        let path_of = |name: &str, default: &str| {
+            let path = variable(name).unwrap_or_else(|| default.into());
+            context.expand_home_dir(&path).unwrap_or(path)
+        };
+        Self {
+            config: path_of("AWS_CONFIG_FILE", "~/.aws/config"),
+            credentials: path_of("AWS_SHARED_CREDENTIALS_FILE", "~/.aws/credentials"),
+        }
+    }
+
+    fn context(&self, variables: HashMap<String, String>) -> Context {
+        Context::new()
+            .with_env(environment(variables))
+            .with_crypto(RustCryptoProvider::new())
+            .with_file_read(self.clone())
+            .with_http_send(self.clone())
+            .with_command_execute(self.clone())
+            .with_sleep(self.clone())
+    }
+}
+
+fn environment(envs: HashMap<String, String>) -> StaticEnv {
+    StaticEnv { home_dir: variable("HOME").map(Into::into), envs }
 }
 
 impl FileRead for Host {
     async fn file_read(&self, path: &str) -> Result<Vec<u8>, Error> {
-        fs::read(path).map_err(|error| Error::config_invalid(format!("{path}: {error}")))
+        let read = match path == self.config || path == self.credentials {
+            true => {
+                fs::read(path).map(|it| as_sdk_text(&String::from_utf8_lossy(&it)).into_bytes())
+            }
+            false => fs::read(path),
+        };
+        read.map_err(|error| Error::config_invalid(format!("{path}: {error}")))
     }
 }
 
@@ -262,13 +305,37 @@ fn read_file(path: &str, variable_name: &str) -> Result<Option<String>, Failure>
     match fs::read_to_string(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(_) if variable(variable_name).is_none() => Ok(None),
-        text => text.map(Some).map_err(unreadable(path)),
+        text => text.map(|it| Some(as_sdk_text(&it))).map_err(unreadable(path)),
     }
 }
 
+/// Removes the two liberties that the AWS CLI allows in its files, but neither reqsign nor Amazon's own SDK: an
+/// indented line that continues no setting, and a colon in place of `=`.
+fn as_sdk_text(text: &str) -> String {
+    let (mut out, mut setting_indent) = (String::new(), None);
+    for line in text.trim_start_matches('\u{feff}').lines() {
+        let content = line.trim_start();
+        let indent = line.len() - content.len();
+        let is_blank = content.is_empty() || content.starts_with(['#', ';']);
+        if is_blank || setting_indent.is_some_and(|it| indent > it) {
+            out += line;
+        } else if content.starts_with('[') {
+            setting_indent = None;
+            out += content;
+        } else {
+            setting_indent = Some(indent);
+            match content.split_once(['=', ':']) {
+                Some((name, value)) => out += &format!("{name}={value}"),
+                None => out += content,
+            }
+        }
+        out.push('\n');
+    }
+    out
+}
+
 fn has_section(text: &str, name: &str) -> bool {
-    let lines = text.trim_start_matches('\u{feff}').lines();
-    let mut headings = lines.filter_map(|line| line.strip_prefix('[')?.split_once(']'));
+    let mut headings = text.lines().filter_map(|line| line.strip_prefix('[')?.split_once(']'));
     headings.any(|(heading, _)| heading.split_whitespace().eq(name.split_whitespace()))
 }
 
