@@ -1,6 +1,6 @@
 //! Checks of RDB files, and of the values in them, which are also the payloads of DUMP and RESTORE.
 
-use velodrome_commands::file::{HEADER_LEN, RdbRecord, parse_record};
+use velodrome_commands::file::{HEADER_LEN, RdbRecord, RecordParser};
 use velodrome_commands::{
     CommandEffects, ExecContext, MemcachedStats, ResultLimit, parse_functions,
     restore_payloads_from_rdb,
@@ -23,11 +23,11 @@ const USES: &str = "GETITEM k; MEMORY USAGE k; OBJECT ENCODING k; SORT k ALPHA; 
 /// [`check_value`]. Returns whether the end marker was reached.
 pub fn check_file(file: &[u8]) -> bool {
     let mut rest = file.get(HEADER_LEN..).unwrap_or_default();
-    let mut cache = Cache::new();
-    while let Some((found, len)) = parse_record(rest) {
-        assert!(parse_record(&rest[..len - 1]).is_none(), "a truncated entry must not parse");
+    let (mut parser, mut cache) = (RecordParser::new(file), Cache::new());
+    while let Some((found, len)) = parser.parse(rest) {
+        assert!(parser.parse(&rest[..len - 1]).is_none(), "a truncated entry must not parse");
         match found {
-            RdbRecord::Key { kind, object: Some(object), .. } => _ = cache.check(kind, object),
+            RdbRecord::Key { value: Ok((kind, object)), .. } => _ = cache.check(kind, &object),
             RdbRecord::End => return true,
             _ => {}
         }

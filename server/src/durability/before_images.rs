@@ -6,7 +6,8 @@
 //! version that it gets of each key. That is the one from the beginning.
 //!
 //! A later image of a key is therefore harmless, and a store may forget which keys it has saved. A missing one is
-//! not, so whatever changes keys without images aborts the export.
+//! not, so whatever changes keys without images aborts the export. A flush or a swap only queues the number of its
+//! database: a backup then gives up, whereas a live export copies that database again and keeps the other changes.
 
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
@@ -19,7 +20,6 @@ use crate::limits::{
     POINT_IN_TIME_EXPORTS_MAX,
 };
 
-const FLUSHED: &str = "ERR a database was flushed or swapped";
 const TOO_MANY_CHANGES: &str = "ERR keys changed faster than their old values were fetched: \
                                 raise client-memory-max, or back up at a quieter time";
 const TOO_MANY_EXPORTS: &str = "ERR too many exports ran at the same time";
@@ -44,7 +44,7 @@ pub(crate) struct Exports {
 struct BeforeImages {
     id: u64,
     epochs: Epochs,
-    /// RESP arrays of database, key, and the reply to `DUMPITEM`.
+    /// RESP arrays of database, key, and the reply to `DUMPITEM`; for a flush, of the database alone.
     queue: VecDeque<u8>,
     /// The limit on the queue, apart from its largest image.
     bytes_max: usize,
@@ -134,10 +134,20 @@ impl Exports {
         self.aborted.retain(|(other, _)| *other != id);
     }
 
-    /// Aborts all exports, because a whole database has changed.
+    /// Queues the number of a database that has changed as a whole.
     #[cold]
-    pub(crate) fn abort_after_flush(&mut self) {
-        self.abort_if(FLUSHED, |_| true);
+    pub(crate) fn save_flush(&mut self, db: u8) {
+        for export in &mut self.running {
+            // A flush has an effect for each slot.
+            let fingerprint = export.hashers.each_ref().map(|it| it.hash_one(db));
+            if !export.saved.contains(&fingerprint) {
+                let mut notice = Vec::new();
+                let mut out = Encoder::new(&mut notice, Proto::Resp2);
+                out.array(1);
+                out.integer(db.into());
+                export.push(fingerprint, &notice);
+            }
+        }
     }
 
     /// Aborts the exports whose clients seem to have gone.
@@ -179,6 +189,10 @@ impl BeforeImages {
             Some((last, len)) if round == last => len,
             last => {
                 self.queue.drain(..last.map_or(0, |(_, len)| len));
+                if self.queue.is_empty() {
+                    // A large image has grown it.
+                    self.queue.shrink_to(EXPORT_CHUNK_BYTES_MAX);
+                }
                 self.queue.len().min(EXPORT_CHUNK_BYTES_MAX).min(self.bytes_max / 8 + 1)
             }
         };

@@ -99,9 +99,10 @@ impl Effects for Consumers {
         self.queues.record(effect);
         if let Change::Swapped { with } = effect.change {
             self.databases.swap(effect.db, with);
+            self.exports.save_flush(with);
         }
         if let Change::Flushed | Change::Swapped { .. } = effect.change {
-            self.exports.abort_after_flush();
+            self.exports.save_flush(effect.db);
         }
         if let Change::Removed { cause: Cause::Expired, .. } = effect.change {
             self.transactions.expired(effect.slot);

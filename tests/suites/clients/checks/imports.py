@@ -69,3 +69,8 @@ def import_from_memcached(node):
     version, ttl_ms, flags, value = client.execute_command("GETITEM", "m299")
     assert 900_000 < ttl_ms <= 1_000_000 and version, (ttl_ms, version)
     equal((flags, value), (299, b"ab"))
+    with Node(node.config, ["--memcached-database=3"]) as shared:
+        shared.client().set("m299", "of a Redis client")
+        for words in [], ["--verify"]:
+            run_import(shared, f"memcached://{host}:{port}", *words)
+        equal([shared.client(db=it).get("m299") for it in (0, 3)], [b"of a Redis client", b"ab"])

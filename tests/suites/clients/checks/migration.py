@@ -392,3 +392,13 @@ def import_goes_on_after_keys_that_it_cannot_copy(node):
         code, output = run_data(small, "import", redis.directory / "dump.rdb")
         assert code == 1 and "20 skipped" in output and "16,777,216 bytes; raise --value-len-max" in output, output
         equal((small.client().dbsize(), small.client().llen("compresses well")), (11, 30_000))
+        source.acl_setuser("reports", enabled=True)
+        url = f"redis://{redis.host}:{redis.port}"
+        for words, keys in ([url, "--follow"], 0), ([url], 11):
+            small.client().flushall()
+            code, output = run_data(small, "import", *words)
+            # Before the summary, which only a plain import reaches.
+            warning = output.split("keys copied")[0]
+            assert code == 1 and "type array (20): " in warning and "--value-len-max (1): too long" in warning, output
+            equal(small.client().dbsize(), keys)
+        assert "ACL SETUSER: reports." in output, output

@@ -1,35 +1,26 @@
-//! `--cutover`: the question, and the hold on the source's writes, which is undone unless the migration succeeds.
-//!
-//! The hold is `min-replicas-to-write` at a number that no server has. Redis, Valkey and Velodrome then refuse every
-//! write with an error, and go on with reads and replication.
+//! How a migration ends: by a signal, or by `--cutover`, which asks and then holds the source's writes.
 
 use std::io::{self, BufRead};
-use std::process;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::thread::{self, JoinHandle};
+use std::sync::mpsc::{Receiver, channel};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
-use signal_hook::flag;
-use velodrome_protocol::resp::Value;
 
-use super::failover::RETRY_DELAY;
-use crate::connection::{Connection, RequestError, text_of};
-use crate::{Failure, usage_error};
+use super::hold::{Hold, Server, Servers};
+use super::interruption::{Interruption, Reaction};
+use super::workers;
+use crate::Failure;
 
-pub(super) const REPLICAS: &str = "min-replicas-to-write";
-const REPLICAS_HELD: &str = "1000";
-/// At 0, Redis ignores the other setting.
-const LAG: &str = "min-replicas-max-lag";
-/// The source gets its writes back after this time, whatever the migration is doing.
-const HOLD_MAX: Duration = Duration::from_secs(10);
-const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(20);
-const RELEASE_ATTEMPTS_MAX: usize = 25;
 /// The target has caught up when it is less than this behind.
-pub(super) const LAG_MAX: Duration = Duration::from_millis(400);
+const LAG_MAX: Duration = Duration::from_millis(400);
+/// How often the user is told that the target has not caught up.
+const LAG_REPORT_INTERVAL: Duration = Duration::from_secs(10);
+/// The source gets its writes back after this time, or after this many times the expected duration if that is longer.
+const HOLD_MAX: Duration = Duration::from_secs(10);
+const HOLD_MAX_FACTOR: u32 = 3;
+/// What a cutover takes besides its copies: the hold itself, and the final checks.
+const HOLD_MIN: Duration = Duration::from_millis(300);
 
 #[derive(Args)]
 pub(super) struct CutoverOptions {
@@ -42,59 +33,55 @@ pub(super) struct CutoverOptions {
     yes: bool,
 }
 
-/// Makes a new connection to the source.
-pub(super) type Connect = Arc<dyn Fn() -> Result<Connection, Failure> + Send + Sync>;
+/// The servers of a source, as they are when it is asked.
+pub(super) trait Holdable {
+    fn primaries(&self) -> Result<Vec<Server>, Failure>;
 
-/// How a command that follows a source comes to its end: by a signal, or by a cutover.
+    fn servers(&self) -> Result<Servers, Failure>;
+}
+
 pub(super) struct Ending {
-    is_signalled: Arc<AtomicBool>,
+    interruption: Interruption,
     cutover: Option<Cutover>,
 }
 
 struct Cutover {
-    connect: Connect,
+    source: Box<dyn Holdable>,
     state: State,
-    /// A signal may end the process at once, because the source is not held.
-    may_exit: Arc<AtomicBool>,
+    /// When the target fell behind, or the user was last told so.
+    lag_reported: Option<Instant>,
 }
 
 enum State {
-    Unasked,
+    Unasked { is_confirmed: bool },
     Asked(Receiver<bool>),
     Confirmed,
     Held(Hold),
 }
 
-/// A source that refuses writes. A thread gives them back, unless it is told in time that all went well.
-struct Hold {
-    since: Instant,
-    /// The commands that undo it.
-    undo: String,
-    has_succeeded: Sender<bool>,
-    watchdog: Option<JoinHandle<()>>,
-}
-
 impl Ending {
-    /// Fails if the source would not let itself be held.
-    pub(super) fn new(options: &CutoverOptions, connect: Connect) -> Result<Self, Failure> {
-        let is_signalled = Arc::<AtomicBool>::default();
-        let state = if options.yes { State::Confirmed } else { State::Unasked };
-        let cutover =
-            options.cutover.then(|| Cutover { connect, state, may_exit: Arc::new(true.into()) });
-        if let Some(Cutover { connect, .. }) = &cutover {
-            let source = &mut connect()?;
-            setting(source, REPLICAS)
-                .and_then(|it| set(source, REPLICAS, &it))
-                .map_err(cannot_hold)?;
+    /// Fails if the source would not let itself be held. `aftermath` says what an interruption leaves behind.
+    pub(super) fn new(
+        options: &CutoverOptions,
+        source: impl Holdable + 'static,
+        is_following: bool,
+        aftermath: &'static str,
+    ) -> Result<Self, Failure> {
+        if !options.cutover {
+            let reaction = if is_following { Reaction::Finish } else { Reaction::Exit };
+            return Ok(Self {
+                interruption: Interruption::catch(reaction, aftermath)?,
+                cutover: None,
+            });
         }
-        // Without a cutover, the first signal asks to catch up, and the second ends the process.
-        let may_exit = cutover.as_ref().map_or(&is_signalled, |it| &it.may_exit);
-        for signal in [SIGHUP, SIGINT, SIGTERM] {
-            let registered = flag::register_conditional_shutdown(signal, 1, may_exit.clone())
-                .and_then(|_| flag::register(signal, is_signalled.clone()));
-            registered.map_err(|error| format!("cannot handle signals: {error}"))?;
-        }
-        Ok(Self { is_signalled, cutover })
+        source.primaries()?.iter().try_for_each(Server::require_holdable)?;
+        let state = State::Unasked { is_confirmed: options.yes };
+        let cutover = Some(Cutover { source: Box::new(source), state, lag_reported: None });
+        Ok(Self { interruption: Interruption::catch(Reaction::Exit, aftermath)?, cutover })
+    }
+
+    pub(super) fn has_cutover(&self) -> bool {
+        self.cutover.is_some()
     }
 
     /// What the user does next, once the first copy is complete.
@@ -102,47 +89,69 @@ impl Ending {
         match self.cutover {
             Some(_) => "Now following.",
             None => {
-                "Now following. To switch, hold the writers, stop this command, and then point them at the target."
+                "Now following. To switch, stop the writers and queue workers, stop this command, and then point \
+                 them at the target."
             }
         }
     }
 
     /// Whether the source's remaining writes are to be copied now.
     pub(super) fn is_due(&self) -> bool {
-        self.held_for().is_some() || self.is_signalled.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn awaits_cutover(&self) -> bool {
-        self.cutover.is_some() && self.held_for().is_none()
+        match self.cutover {
+            Some(_) => self.held_for().is_some(),
+            None => self.interruption.has_come(),
+        }
     }
 
     pub(super) fn held_for(&self) -> Option<Duration> {
         match &self.cutover.as_ref()?.state {
-            State::Held(hold) => Some(hold.since.elapsed()),
-            _ => None,
+            State::Held(hold) => Some(hold.elapsed()),
+            State::Unasked { .. } | State::Asked(_) | State::Confirmed => None,
         }
     }
 
-    /// Called whenever the target has caught up: asks the question, and holds the source once it is answered.
-    pub(super) fn caught_up(&mut self) -> Result<(), Failure> {
-        let Some(cutover) = &mut self.cutover else { return Ok(()) };
-        match &cutover.state {
-            State::Unasked => cutover.state = State::Asked(ask()),
-            State::Asked(answer) => match answer.try_recv() {
-                Ok(true) => cutover.state = State::Confirmed,
-                Ok(false) => {
-                    return Err(
-                        "no cutover: the source is unchanged. --yes skips the question".into()
-                    );
-                }
-                Err(_) => {}
-            },
-            State::Confirmed => {
-                cutover.may_exit.store(false, Ordering::SeqCst);
-                cutover.state = State::Held(Hold::begin(&cutover.connect, &self.is_signalled)?);
+    /// Whether the next step of a cutover waits for the target. Fails if the user has declined it.
+    pub(super) fn awaits_target(&mut self) -> Result<bool, Failure> {
+        let Some(cutover) = &mut self.cutover else { return Ok(false) };
+        if let State::Asked(answer) = &cutover.state
+            && let Ok(is_confirmed) = answer.try_recv()
+        {
+            if !is_confirmed {
+                return Err("no cutover: the source is unchanged. --yes skips the question".into());
             }
-            State::Held(_) => {}
+            cutover.state = State::Confirmed;
         }
+        Ok(matches!(cutover.state, State::Unasked { .. } | State::Confirmed))
+    }
+
+    /// Takes the next step of a cutover if the target is only `lag` behind: asks, or holds the source. `postponed` is
+    /// the time for the copies that are left until then.
+    pub(super) fn approach(&mut self, lag: Duration, postponed: Duration) -> Result<(), Failure> {
+        let awaits_target = self.awaits_target()?;
+        let Some(cutover) = self.cutover.as_mut().filter(|_| awaits_target) else { return Ok(()) };
+        if lag >= LAG_MAX {
+            cutover.report_lag(lag);
+            return Ok(());
+        }
+        cutover.lag_reported = None;
+        let expected = HOLD_MIN + lag + postponed;
+        let workers = workers::describe(&cutover.source.primaries()?);
+        if let State::Unasked { is_confirmed } = cutover.state {
+            eprintln!(
+                "The target has caught up. The cutover should take about {:.1} s, without writes.\n\
+                 Stop the queue workers first: one that pops a job and cannot record that loses it.",
+                expected.as_secs_f64()
+            );
+            if !is_confirmed {
+                eprint!("{workers}");
+                cutover.state = State::Asked(ask());
+                return Ok(());
+            }
+        }
+        eprint!("{workers}");
+        let limit = HOLD_MAX.max(expected * HOLD_MAX_FACTOR);
+        cutover.state =
+            State::Held(Hold::begin(cutover.source.servers()?, limit, &self.interruption)?);
         Ok(())
     }
 
@@ -151,118 +160,34 @@ impl Ending {
         let Some(Cutover { state: State::Held(hold), .. }) = self.cutover else {
             return String::new();
         };
-        // If it is too late for that, the watchdog ends the process before the hold is dropped.
-        let _ = hold.has_succeeded.send(true);
+        let seconds = hold.elapsed().as_secs_f64();
         format!(
-            "The cutover took {:.2} s. Point the applications at the target now.\n\
-             The source refuses writes. To open it again, run there: {}\n",
-            hold.since.elapsed().as_secs_f64(),
-            hold.undo
+            "The cutover took {seconds:.2} s. Point the applications at the target now.\n{}",
+            hold.keep()
         )
+    }
+}
+
+impl Cutover {
+    fn report_lag(&mut self, lag: Duration) {
+        let reported = self.lag_reported.get_or_insert_with(Instant::now);
+        if reported.elapsed() >= LAG_REPORT_INTERVAL {
+            *reported = Instant::now();
+            let seconds = lag.as_secs_f64();
+            eprintln!(
+                "No cutover yet: the target is {seconds:.1} s behind. Fewer writes would help."
+            );
+        }
     }
 }
 
 /// Asks in the background, so that the migration keeps up meanwhile.
 fn ask() -> Receiver<bool> {
-    eprint!("The target has caught up. Make the source refuse writes, and finish? [y/N] ");
+    eprint!("Make the source refuse writes, and finish? [y/N] ");
     let (answer, received) = channel();
     thread::spawn(move || {
         let line = io::stdin().lock().lines().next().and_then(Result::ok).unwrap_or_default();
         answer.send(matches!(line.trim().to_ascii_lowercase().as_str(), "y" | "yes"))
     });
     received
-}
-
-impl Hold {
-    fn begin(connect: &Connect, is_signalled: &Arc<AtomicBool>) -> Result<Self, Failure> {
-        let source = &mut connect()?;
-        let mut changes =
-            vec![(REPLICAS, setting(source, REPLICAS).map_err(cannot_hold)?, REPLICAS_HELD)];
-        changes.extend(setting(source, LAG).ok().filter(|it| it == "0").map(|it| (LAG, it, "10")));
-        // An earlier cutover has left its hold, and the value before that is unknown.
-        let was_held = changes[0].1 == REPLICAS_HELD;
-        let undo = changes.iter().map(|(name, before, _)| {
-            format!(
-                "CONFIG SET {name} {}",
-                if before == REPLICAS_HELD { "0" } else { before.as_str() }
-            )
-        });
-        let undo = undo.collect::<Vec<_>>().join(", and ");
-        eprintln!("Holding the source's writes. Should this command be killed, run there: {undo}");
-        let (has_succeeded, outcome) = channel();
-        let watchdog = thread::spawn({
-            let (connect, changes, is_signalled) =
-                (connect.clone(), changes.clone(), is_signalled.clone());
-            move || {
-                watch(&outcome, &is_signalled, was_held, || {
-                    let source = &mut connect()?;
-                    Ok(changes
-                        .iter()
-                        .try_for_each(|(name, before, _)| set(source, name, before))?)
-                })
-            }
-        });
-        let hold = Self { since: Instant::now(), undo, has_succeeded, watchdog: Some(watchdog) };
-        changes
-            .iter()
-            .try_for_each(|(name, _, held)| set(source, name, held))
-            .map_err(cannot_hold)?;
-        Ok(hold)
-    }
-}
-
-impl Drop for Hold {
-    fn drop(&mut self) {
-        // The watchdog has ended if it was told of a success.
-        let _ = self.has_succeeded.send(false);
-        let _ = self.watchdog.take().map(JoinHandle::join);
-    }
-}
-
-/// Releases the source after a failure. After a signal or too much time, it also ends the process.
-fn watch(
-    has_succeeded: &Receiver<bool>,
-    is_signalled: &AtomicBool,
-    was_held: bool,
-    release: impl Fn() -> Result<(), Failure>,
-) {
-    let since = Instant::now();
-    let interruption = loop {
-        match has_succeeded.recv_timeout(SIGNAL_POLL_INTERVAL) {
-            Ok(true) => return,
-            Ok(false) | Err(RecvTimeoutError::Disconnected) => break None,
-            Err(_) if is_signalled.load(Ordering::Relaxed) => break Some("was interrupted"),
-            Err(_) if since.elapsed() > HOLD_MAX => break Some("took too long"),
-            Err(_) => {}
-        }
-    };
-    let retry = |_| release().inspect_err(|_| thread::sleep(RETRY_DELAY)).is_ok();
-    match (0..RELEASE_ATTEMPTS_MAX).any(retry) {
-        true if was_held => eprintln!("The source refuses writes, as it did before: see above."),
-        true => eprintln!("The source accepts writes again."),
-        false => eprintln!("The source is unreachable, and may still refuse writes: see above."),
-    }
-    if let Some(cause) = interruption {
-        eprintln!("velodrome: the cutover {cause}");
-        process::exit(1);
-    }
-}
-
-fn setting(source: &mut Connection, name: &str) -> Result<String, RequestError> {
-    source.call_with(&["CONFIG", "GET", name], |reply: &Value<'_>| text_of(reply.items().get(1)?))
-}
-
-fn set(source: &mut Connection, name: &str, value: &str) -> Result<(), RequestError> {
-    source.call(&["CONFIG", "SET", name, value]).map(drop)
-}
-
-fn cannot_hold(error: RequestError) -> Failure {
-    let reason = match error {
-        RequestError::Rejected(text) => text,
-        RequestError::Io { error, .. } => error.to_string(),
-    };
-    usage_error(format!(
-        "--cutover needs CONFIG SET {REPLICAS} on the source ({reason}): without it, use --follow alone, \
-         and hold the writers yourself"
-    ))
 }

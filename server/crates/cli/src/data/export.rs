@@ -19,7 +19,7 @@ use super::incompatible::Incompatible;
 use super::items::{Item, ItemReader, UNREADABLE_PAYLOAD};
 use super::keyspace::{Fingerprint, Fingerprinter, key_counts, libraries, scan};
 use super::live_export;
-use super::point_in_time::PointInTime;
+use super::point_in_time::{Change, PointInTime};
 use super::progress::Progress;
 use super::server::Url;
 use crate::connection::{Connection, NOPERM_PREFIX, NodeOptions, RequestError};
@@ -33,6 +33,7 @@ pub(super) const POINT_IN_TIME_FIELD: &[u8] = b"velodrome-point-in-time";
 /// The code of the failure of [`Mode::PointInTime`]. It is no exit code: the caller tries again.
 pub(super) const ABORTED: u8 = u8::MAX;
 
+const FLUSHED: &str = "a database was flushed or swapped";
 const URL_VAR: &str = "VELODROME_EXPORT_URL";
 
 /// Copy the keys and functions of a node or a whole cluster to an RDB file, or to a running Redis or Valkey
@@ -301,10 +302,22 @@ impl Exporter<'_> {
         let Self { connection, point_in_time: Some(point_in_time), file, .. } = self else {
             return Ok(());
         };
-        let fetched = point_in_time.fetch_changes(connection, |database, name, reply| {
-            file.add(database, name, Item::parse(reply)?.as_ref())
+        let mut is_flushed = false;
+        let fetched = point_in_time.fetch_changes(connection, |change| match change {
+            Change::Key { database, name, image } => {
+                file.add(database, name, Item::parse(image)?.as_ref())
+            }
+            Change::Database(_) => {
+                is_flushed = true;
+                Some(())
+            }
         });
-        fetched.or_else(|error| self.give_up_point_in_time(error))
+        match fetched {
+            Ok(()) if is_flushed => {
+                self.give_up_point_in_time(RequestError::Rejected(FLUSHED.into()))
+            }
+            fetched => fetched.or_else(|error| self.give_up_point_in_time(error)),
+        }
     }
 
     fn give_up_point_in_time(&mut self, error: RequestError) -> Result<(), Failure> {

@@ -5,7 +5,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 
 use clap::Args;
@@ -14,17 +14,23 @@ use serde::{Deserialize, Serialize};
 use super::cutover::CutoverOptions;
 use super::files;
 use super::follow::follow;
+use super::interruption::{Interruption, Reaction};
 use super::memcached::Memcached;
+use super::primaries::{Position, Primaries};
 use super::progress::Progress;
-use super::redis::{Position, Redis};
 use super::server::Url;
 use super::sink::Sink;
-use super::target::Target;
+use super::survey::{Survey, name_users};
+use super::target::{Target, setting};
+use super::topology::Topology;
 use super::verify::Verifier;
-use crate::connection::NodeOptions;
+use crate::connection::{Connection, NodeOptions};
 use crate::{Failure, unreadable, usage_error};
 
 const URL_VAR: &str = "VELODROME_IMPORT_URL";
+const INTERRUPTED: &str = "interrupted: the source is unchanged, and the node has only some of its keys. Run this \
+    command again to copy the rest";
+const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -39,7 +45,7 @@ Examples:
   velodrome data import redis://10.0.0.5 --verify
 
 TTLs are preserved. The source can stay in use, but writes to a key that has already been copied
-are missed unless you pass --follow. For a Redis Cluster, import from every primary.
+are missed unless you pass --follow. Any address of a Redis Cluster imports all of it.
 
 The exit code is 0 only if no key was skipped, rejected or evicted, and with --follow, if no key was
 written on both sides.";
@@ -84,6 +90,11 @@ pub(super) trait Source {
     /// Estimates the number of keys.
     fn count(&self) -> u64;
 
+    /// Shows `survey` the keys, as far as that is possible without copying them. Called once, after the preparation.
+    fn survey(&mut self, _survey: &mut Survey) -> Result<(), Failure> {
+        Ok(())
+    }
+
     /// Copies the next page of keys. Returns whether more remain.
     fn copy_page(&mut self, target: &mut dyn Sink) -> Result<bool, Failure>;
 
@@ -93,19 +104,22 @@ pub(super) trait Source {
     }
 
     /// The position of the next page, if the source supports resuming.
-    fn position(&self) -> Option<&Position> {
+    fn position(&self) -> Option<Position> {
         None
     }
 }
 
 /// The contents of the `--resume` file.
-#[derive(PartialEq, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 struct Checkpoint {
     /// The source address, without credentials.
     from: String,
     database: Option<u64>,
     pattern: Option<String>,
     position: Position,
+    /// Keys before the position were skipped or rejected.
+    #[serde(default)]
+    has_lost_keys: bool,
 }
 
 /// Runs the import and returns its summary.
@@ -135,9 +149,13 @@ pub(super) fn execute(import: &Import) -> Result<String, Failure> {
         }
         _ => None,
     };
+    let has_lost_keys = checkpoint.as_ref().is_some_and(|it| it.has_lost_keys);
+    let position = checkpoint.map(|it| it.position);
+    let (is_resumed, mut topology) = (position.is_some(), None);
     let mut source: Box<dyn Source> = match &url {
         Some(url) if url.is_redis => {
-            Box::new(Redis::open(url, &import.node.trust, import.pattern.clone(), checkpoint)?)
+            let found = topology.insert(Topology::find(url, &import.node.trust)?).clone();
+            Box::new(Primaries::open(found, import.pattern.clone(), url.database, position)?)
         }
         Some(_) if import.pattern.is_some() => {
             return Err(usage_error(
@@ -155,30 +173,89 @@ pub(super) fn execute(import: &Import) -> Result<String, Failure> {
             ));
         }
     };
-    let only_database =
-        url.as_ref().and_then(|url| if url.is_redis { url.database } else { Some(0) });
-    let mut target: Box<dyn Sink> = match import.verify {
-        true => Box::new(Verifier::new(import.node.open()?, import.pattern.clone(), only_database)),
-        false => Box::new(Target::new(import.node.open()?, import.keep)?),
+    let mut node = import.node.open()?;
+    let only_database = match &url {
+        Some(url) if !url.is_redis => Some(select_memcached_database(&mut node)?),
+        url => url.as_ref().and_then(|it| it.database),
     };
-    while source.is_preparing() {
-        source.copy_page(&mut *target)?;
+    if import.verify {
+        let mut verifier = Verifier::new(node, import.pattern.clone(), only_database);
+        prepare(&mut *source, &mut verifier)?;
+        return copy(import, url.as_ref(), &mut *source, &mut verifier, None, false);
     }
+    let mut target = Target::new(node, import.keep)?;
+    prepare(&mut *source, &mut target)?;
+    if !is_resumed {
+        topology.iter().try_for_each(|it| name_users(it, &mut target.connection))?;
+        let mut survey = Survey::new(&mut target)?;
+        source.survey(&mut survey)?;
+        if let Err(Failure { text, .. }) = survey.finish(Duration::ZERO) {
+            eprintln!("Warning: {text}The others are imported, and the exit code will be 1.");
+        }
+    }
+    // A page is finished first, so that no key stays half written.
+    let interruption = Interruption::catch(Reaction::Finish, INTERRUPTED)?;
+    let summary =
+        copy(import, url.as_ref(), &mut *source, &mut target, Some(&interruption), has_lost_keys)?;
+    if has_lost_keys {
+        let text = "Keys were skipped or rejected before the interruption: --verify names them";
+        return Err((summary + text).into());
+    }
+    Ok(summary)
+}
+
+/// Selects the database that the node's memcached clients use, and returns it.
+fn select_memcached_database(node: &mut Connection) -> Result<u64, Failure> {
+    let database = setting(node, "memcached-database")?.ok_or(
+        "this user may not run CONFIG GET, so the database of the node's memcached clients is unknown: grant it \
+         +config|get",
+    )?;
+    if database != 0 {
+        node.select(database)?;
+    }
+    Ok(database)
+}
+
+fn prepare(source: &mut dyn Source, target: &mut dyn Sink) -> Result<(), Failure> {
+    while source.is_preparing() {
+        source.copy_page(target)?;
+    }
+    Ok(())
+}
+
+fn copy(
+    import: &Import,
+    url: Option<&Url>,
+    source: &mut dyn Source,
+    target: &mut dyn Sink,
+    interruption: Option<&Interruption>,
+    has_lost_keys: bool,
+) -> Result<String, Failure> {
+    let is_interrupted = || interruption.is_some_and(Interruption::has_come);
     let mut progress = Progress::new(source.count());
     let mut has_more = true;
     while has_more {
-        has_more = source.copy_page(&mut *target)?;
+        has_more = source.copy_page(target)?;
         target.flush()?;
         let handled = target.handled();
-        if progress.report_if_due(handled)
-            && let (Some(path), Some(url)) = (&import.resume, &url)
+        if let Some(rate) = import.rate {
+            let due = progress.started + Duration::from_secs_f64(handled as f64 / f64::from(rate));
+            while let Some(left) = due.checked_duration_since(Instant::now())
+                && !is_interrupted()
+            {
+                thread::sleep(left.min(SIGNAL_POLL_INTERVAL));
+            }
+        }
+        let must_stop = has_more && is_interrupted();
+        if (progress.report_if_due(handled) || must_stop)
+            && let (Some(path), Some(url)) = (&import.resume, url)
             && let Some(position) = source.position()
         {
-            Checkpoint::of(import, url, position).write(path)?;
+            let has_lost_keys = has_lost_keys || target.has_lost_keys();
+            Checkpoint { has_lost_keys, ..Checkpoint::of(import, url, position) }.write(path)?;
         }
-        if let Some(rate) = import.rate {
-            let due = Duration::from_secs_f64(handled as f64 / f64::from(rate));
-            thread::sleep(due.saturating_sub(progress.started.elapsed()));
+        if must_stop {
+            return Err(INTERRUPTED.into());
         }
     }
     if let Some(path) = &import.resume {
@@ -189,21 +266,24 @@ pub(super) fn execute(import: &Import) -> Result<String, Failure> {
 }
 
 impl Checkpoint {
-    fn of(import: &Import, url: &Url, position: &Position) -> Self {
+    fn of(import: &Import, url: &Url, position: Position) -> Self {
         let (from, database) = (url.address.to_string(), url.database);
-        Self { from, database, pattern: import.pattern.clone(), position: position.clone() }
+        Self { from, database, pattern: import.pattern.clone(), position, has_lost_keys: false }
     }
 
-    /// Loads the position of an interrupted import, if there is one.
-    fn read(path: &Path, import: &Import, url: &Url) -> Result<Option<Position>, Failure> {
+    /// Loads that of an interrupted import, if there is one.
+    fn read(path: &Path, import: &Import, url: &Url) -> Result<Option<Self>, Failure> {
         let text = match fs::read(path) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(unreadable(path.display())(error)),
         };
         match serde_json::from_slice::<Self>(&text) {
-            Ok(found) if found == Self::of(import, url, &found.position) => {
-                Ok(Some(found.position))
+            Ok(found)
+                if found.from == url.address.to_string()
+                    && (found.database, &found.pattern) == (url.database, &import.pattern) =>
+            {
+                Ok(Some(found))
             }
             _ => Err(usage_error(format!(
                 "{} belongs to another import: delete it, or specify another file",

@@ -1,32 +1,21 @@
 //! The keys and function libraries for which Redis or Valkey refuses a whole RDB file.
 
-use std::collections::BTreeMap;
-
 use velodrome_commands::file::{Dialect, module_type};
 use velodrome_monitoring::names::printable;
 
+use super::findings::Findings;
 use super::keyspace::{library_name, shown_key};
-use crate::table::number;
-
-/// Names that are shown of each kind.
-const NAMES_MAX: usize = 20;
 
 /// Those that an export has met.
 pub(super) struct Incompatible {
     dialect: Dialect,
     is_skipped: bool,
-    kinds: BTreeMap<String, Found>,
-}
-
-#[derive(Default)]
-struct Found {
-    count: u64,
-    names: Vec<String>,
+    found: Findings,
 }
 
 impl Incompatible {
     pub(super) fn new(dialect: Dialect, is_skipped: bool) -> Self {
-        Self { dialect, is_skipped, kinds: BTreeMap::new() }
+        Self { dialect, is_skipped, found: Findings::default() }
     }
 
     /// Whether the library is to be written.
@@ -51,7 +40,7 @@ impl Incompatible {
     /// Empty if there are none.
     pub(super) fn warning(&self) -> String {
         let heading = match self.is_skipped {
-            _ if self.kinds.is_empty() => "",
+            _ if self.found.is_empty() => "",
             true => "Left out:\n",
             false => {
                 "Warning: a server that cannot load one of these refuses the whole file. \
@@ -63,20 +52,11 @@ impl Incompatible {
 
     /// A line for each kind.
     pub(super) fn list(&self) -> String {
-        let mut text = String::new();
-        for (kind, Found { count, names }) in &self.kinds {
-            let more = if *count > names.len() as u64 { ", …" } else { "" };
-            text += &format!("  {kind} ({}): {}{more}\n", number(*count), names.join(", "));
-        }
-        text
+        self.found.list()
     }
 
     pub(super) fn admit(&mut self, kind: String, name: String) -> bool {
-        let found = self.kinds.entry(kind).or_default();
-        found.count += 1;
-        if found.names.len() < NAMES_MAX {
-            found.names.push(name);
-        }
+        self.found.add(kind, name);
         !self.is_skipped
     }
 }

@@ -11,6 +11,7 @@ use std::time::Instant;
 
 use percent_encoding::percent_decode;
 use velodrome_config::Address;
+use velodrome_monitoring::names::printable;
 
 use super::import::Source;
 use super::sink::Sink;
@@ -71,7 +72,8 @@ impl Source for Memcached {
         let mut request = b"get".to_vec();
         for entry in &page {
             if entry.key.iter().any(|&byte| byte <= b' ' || byte == 0x7f) {
-                target.skip("the key is not valid in the memcached text protocol".into());
+                let reason = "the key is not valid in the memcached text protocol";
+                target.skipped().add(reason.into(), printable(&entry.key));
                 continue;
             }
             request.push(b' ');

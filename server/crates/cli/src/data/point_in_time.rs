@@ -16,6 +16,14 @@ pub(super) struct PointInTime {
     unparsed: HashMap<Vec<u8>, Vec<u8>>,
 }
 
+/// What the nodes report.
+pub(super) enum Change<'a, 'b> {
+    /// A key, with what `DUMPITEM` returned before the change. Only the first image of a key is from the beginning.
+    Key { database: u64, name: &'a [u8], image: &'a Value<'b> },
+    /// A database that was flushed or swapped. Its keys have no images.
+    Database(u64),
+}
+
 impl PointInTime {
     pub(super) fn begin(connection: &mut Connection) -> Result<Self, RequestError> {
         let id = (RandomState::new().hash_one(std::process::id()) >> 1).to_string();
@@ -36,12 +44,11 @@ impl PointInTime {
         Ok(export)
     }
 
-    /// Passes the image of every key that has changed until now to `visit`: its database, its name, and what
-    /// `DUMPITEM` returned before the change. Only the first image of a key is from the beginning.
+    /// Passes every change until now to `visit`.
     pub(super) fn fetch_changes(
         &mut self,
         connection: &mut Connection,
-        mut visit: impl FnMut(u64, &[u8], &Value<'_>) -> Option<()>,
+        mut visit: impl FnMut(Change<'_, '_>) -> Option<()>,
     ) -> Result<(), RequestError> {
         let mut has_more = true;
         while has_more {
@@ -70,7 +77,7 @@ impl PointInTime {
 fn take_chunks(
     reply: &Value<'_>,
     unparsed: &mut HashMap<Vec<u8>, Vec<u8>>,
-    visit: &mut impl FnMut(u64, &[u8], &Value<'_>) -> Option<()>,
+    visit: &mut impl FnMut(Change<'_, '_>) -> Option<()>,
 ) -> Option<bool> {
     let mut has_more = false;
     for chunk in reply.items() {
@@ -79,9 +86,14 @@ fn take_chunks(
         let stream = unparsed.entry(shard.as_bytes()?.to_vec()).or_default();
         stream.extend_from_slice(bytes.as_bytes()?);
         let mut at = 0;
-        while let Some((len, image)) = ReplyParser::new().next(&stream[at..]).ok()? {
-            let [database, name, item] = image.items() else { return None };
-            visit(database.as_count()?, name.as_bytes()?, item)?;
+        while let Some((len, change)) = ReplyParser::new().next(&stream[at..]).ok()? {
+            visit(match change.items() {
+                [database] => Change::Database(database.as_count()?),
+                [database, name, image] => {
+                    Change::Key { database: database.as_count()?, name: name.as_bytes()?, image }
+                }
+                _ => return None,
+            })?;
             at += len;
         }
         stream.drain(..at);

@@ -1,25 +1,29 @@
 //! Reads an RDB file: a `dump.rdb` of Redis or Valkey, the snapshot for a replica, or a backup.
 
 use std::fs::File;
-use std::io::{Cursor, Read};
-use std::path::Path;
+use std::io::{self, Cursor, ErrorKind, Read};
+use std::path::{Path, PathBuf};
 
 use velodrome_commands::file::{
-    Checksum, HEADER_LEN, MAGICS, RdbRecord, later_version, parse_record,
+    Checksum, HEADER_LEN, MAGICS, RdbRecord, RecordParser, later_version,
 };
 use velodrome_process::failure::DAMAGED;
 use velodrome_protocol::glob;
 
 use super::import::Source;
 use super::sink::{RecordLoader, Sink};
+use super::survey::Survey;
 use crate::{Failure, unreadable, usage_error};
 
 /// Minimum read size in bytes. Reads grow for larger values.
 const READ_BYTES: usize = 4 << 20;
 /// Keys between progress and rate-limit checks.
 const PAGE_KEYS: usize = 500;
-/// The start of a file that Valkey 9.2 has compressed.
-const COMPRESSED_MAGIC: &[u8] = b"VCS";
+/// The start of a file that Valkey 9.2 has compressed as a whole.
+pub(super) const COMPRESSED_MAGIC: &[u8] = b"VCS";
+/// That magic, the version, the codec, a zero, and the kind of content.
+const LZ4_HEADER: &[u8] = b"VCS\x01\x01\x00\x01";
+const ZSTD_HEADER: &[u8] = b"VCS\x01\x02\x00\x01";
 /// Files of earlier versions end without a checksum.
 const FIRST_HEADER_WITH_CHECKSUM: &[u8] = b"REDIS0005";
 
@@ -27,6 +31,9 @@ pub(super) struct Rdb<'a> {
     /// The name used in error messages.
     name: String,
     file: Box<dyn Read + 'a>,
+    /// Where it can be read again.
+    path: Option<PathBuf>,
+    parser: RecordParser,
     pattern: Option<String>,
     /// Buffered input. The bytes before `at` have been consumed.
     buffer: Vec<u8>,
@@ -45,7 +52,8 @@ pub(super) struct Rdb<'a> {
 impl<'a> Rdb<'a> {
     pub(super) fn open(path: &Path, pattern: Option<String>) -> Result<Self, Failure> {
         let file = File::open(path).map_err(unreadable(path.display()))?;
-        Self::from_reader(path.display().to_string(), Box::new(file), pattern)
+        let rdb = Self::from_reader(path.display().to_string(), Box::new(file), pattern)?;
+        Ok(Self { path: Some(path.into()), ..rdb })
     }
 
     /// Checks the header and reads the key count.
@@ -55,8 +63,10 @@ impl<'a> Rdb<'a> {
         pattern: Option<String>,
     ) -> Result<Self, Failure> {
         let mut rdb = Self {
+            file: decompressed(file).map_err(unreadable(&name))?,
             name,
-            file,
+            path: None,
+            parser: RecordParser::new(&[]),
             pattern,
             buffer: Vec::new(),
             at: 0,
@@ -72,7 +82,7 @@ impl<'a> Rdb<'a> {
         if !has_magic || rdb.buffer.len() < HEADER_LEN {
             let text = match rdb.buffer.starts_with(COMPRESSED_MAGIC) {
                 true => {
-                    "is compressed as a whole, which this release cannot read: import from the running \
+                    "is compressed in a way that this release cannot read: import from the running \
                          server, or save the file again after CONFIG SET rdbcompression yes"
                 }
                 false => "is neither an RDB file nor an append-only file",
@@ -82,8 +92,9 @@ impl<'a> Rdb<'a> {
         rdb.at = HEADER_LEN;
         rdb.later_version = later_version(&rdb.buffer[..HEADER_LEN]);
         rdb.has_checksum = rdb.buffer[..HEADER_LEN] >= *FIRST_HEADER_WITH_CHECKSUM;
+        rdb.parser = RecordParser::new(&rdb.buffer);
         let mut rest = &rdb.buffer[HEADER_LEN..];
-        while let Some((record, len)) = parse_record(rest) {
+        while let Some((record, len)) = rdb.parser.parse(rest) {
             match record {
                 RdbRecord::Keys(keys) => rdb.keys = keys,
                 RdbRecord::Key { .. } | RdbRecord::End => break,
@@ -102,7 +113,15 @@ impl<'a> Rdb<'a> {
         // Double the buffer if a value does not fit in it.
         let read_len = self.buffer.len().max(READ_BYTES) as u64;
         let read = self.file.by_ref().take(read_len).read_to_end(&mut self.buffer);
-        Ok(read.map_err(unreadable(&self.name))? > 0)
+        match read {
+            // From a decompressor.
+            Err(error)
+                if matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof) =>
+            {
+                Err(self.damaged("is cut off or corrupt"))
+            }
+            read => Ok(read.map_err(unreadable(&self.name))? > 0),
+        }
     }
 
     /// Passes the next records to `visit`. Returns whether more remain.
@@ -112,7 +131,7 @@ impl<'a> Rdb<'a> {
     ) -> Result<bool, Failure> {
         let mut keys = 0;
         while keys < PAGE_KEYS {
-            let Some((record, len)) = parse_record(&self.buffer[self.at..]) else {
+            let Some((record, len)) = self.parser.parse(&self.buffer[self.at..]) else {
                 if self.read_more()? {
                     continue;
                 }
@@ -162,6 +181,14 @@ impl Source for Rdb<'_> {
         self.keys
     }
 
+    fn survey(&mut self, survey: &mut Survey) -> Result<(), Failure> {
+        let Some(path) = &self.path else { return Ok(()) };
+        let mut again = Rdb::open(path, self.pattern.clone())?;
+        // The import reports any damage, after it has saved the keys before that.
+        while again.copy_page(survey).unwrap_or(false) {}
+        Ok(())
+    }
+
     fn copy_page(&mut self, target: &mut dyn Sink) -> Result<bool, Failure> {
         let pattern = self.pattern.clone();
         let is_wanted =
@@ -180,4 +207,15 @@ impl Source for Rdb<'_> {
             _ => Failure::new(code, text),
         })
     }
+}
+
+/// The contents of a file, which Valkey may have compressed as a whole.
+pub(super) fn decompressed<'a>(mut file: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
+    let mut header = Vec::new();
+    file.by_ref().take(LZ4_HEADER.len() as u64).read_to_end(&mut header)?;
+    Ok(match header.as_slice() {
+        LZ4_HEADER => Box::new(lz4_flex::frame::FrameDecoder::new(file)),
+        ZSTD_HEADER => Box::new(zstd::Decoder::new(file)?),
+        _ => Box::new(Cursor::new(header).chain(file)),
+    })
 }

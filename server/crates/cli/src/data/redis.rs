@@ -1,23 +1,22 @@
-//! Import source: a Redis server, or any server that speaks RESP.
+//! Reads the keys of one Redis server, or of any server that speaks RESP.
 
 use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
-use velodrome_commands::file::{expiring_hash, is_readable, object_of, split_payload};
+use velodrome_commands::file::{Unsupported, expiring_hash, object_of, value_of_payload};
 use velodrome_process::clock::wall_ms;
 use velodrome_protocol::resp::{Value, encode_command};
 
-use super::import::Source;
 use super::indexes::Index;
-use super::keyspace::{libraries, scan};
-use super::server::{self, Url};
+use super::keyspace::{scan, shown_key};
+use super::server::source_error;
 use super::sink::Sink;
-use crate::connection::{Connection, NOPERM_PREFIX, RequestError, TlsOptions, strings_of, text_of};
-use crate::{Failure, usage_error};
+use crate::Failure;
+use crate::connection::{Connection, NOPERM_PREFIX, RequestError, strings_of, text_of};
 
 /// A resumable scan position: the remaining databases, the current one first, and the SCAN cursor.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct Position {
+pub(super) struct ScanPosition {
     databases: VecDeque<u64>,
     cursor: String,
 }
@@ -25,15 +24,17 @@ pub(super) struct Position {
 pub(super) struct Redis {
     connection: Connection,
     pattern: String,
-    position: Position,
-    /// The keys in the remaining databases, when the import began.
-    keys: u64,
+    position: ScanPosition,
     /// The database selected on both the source and the target; `None` before the first page.
     selected: Option<u64>,
-    /// Whether the source supports hash field expiry.
-    has_field_expiry: bool,
-    /// Whether the import covers database 0, the only one with search indexes.
-    copies_indexes: bool,
+    inner_ttls: InnerTtls,
+}
+
+/// What can expire within a key on the source.
+#[derive(Clone, Copy, Default)]
+struct InnerTtls {
+    of_hash_fields: bool,
+    of_set_members: bool,
 }
 
 /// A key's name, type and TTL.
@@ -44,78 +45,81 @@ struct Key {
 }
 
 /// The command, without its key, that reads a collection of this type. Not every server has DUMP.
-fn read_command(kind: &str, has_field_expiry: bool) -> Option<&'static [&'static str]> {
+fn read_command(kind: &str, ttls: InnerTtls) -> Option<&'static [&'static str]> {
     Some(match kind {
-        // DUMP preserves field TTLs; HGETALL does not.
-        "hash" if has_field_expiry => &["DUMP"],
+        // Only DUMP shows the TTLs within a key.
+        "hash" if ttls.of_hash_fields => &["DUMP"],
+        "set" if ttls.of_set_members => &["DUMP"],
         "hash" => &["HGETALL"],
         "list" => &["LRANGE", "0", "-1"],
         "set" => &["SMEMBERS"],
         "zset" => &["ZRANGE", "0", "-1", "WITHSCORES"],
-        "stream" => &["DUMP"],
+        "stream" | "bitmap" => &["DUMP"],
         _ if velodrome_commands::is_packed_type(kind) => &["DUMP"],
         _ => return None,
     })
 }
 
+/// Whether Velodrome has a type, as TYPE names it.
+pub(super) fn is_supported_type(kind: &str) -> bool {
+    kind == "string" || read_command(kind, InnerTtls::default()).is_some()
+}
+
+/// Why a key of another type is skipped.
+pub(super) fn unsupported_type(kind: &str) -> String {
+    format!("Velodrome does not support type {}", kind.escape_debug())
+}
+
 impl Redis {
-    /// Connects, and resumes at `position` if it is given.
-    pub(super) fn open(
-        url: &Url,
-        tls: &TlsOptions,
-        pattern: Option<String>,
-        position: Option<Position>,
+    /// Resumes at `position` if it is given. Otherwise it reads `only` one database, or all.
+    pub(super) fn new(
+        mut connection: Connection,
+        pattern: String,
+        only: Option<u64>,
+        position: Option<ScanPosition>,
     ) -> Result<Self, Failure> {
-        let mut connection = connect(url, tls)?;
-        let pattern = pattern.unwrap_or_else(|| "*".into());
-        let counts = databases(&mut connection)?;
-        let databases = match url.database {
+        let databases = match only {
             Some(database) => VecDeque::from([database]),
-            None => counts.iter().map(|(database, _)| *database).collect(),
+            None => databases(&mut connection)?.iter().map(|(database, _)| *database).collect(),
         };
-        let position = position.unwrap_or(Position { databases, cursor: "0".into() });
-        let keys =
-            counts.iter().filter(|it| position.databases.contains(&it.0)).map(|it| it.1).sum();
-        let has_entry =
-            |reply: &Value<'_>| Some(reply.items().iter().any(|it| matches!(it, Value::Array(_))));
-        let known = connection.call_with(&["COMMAND", "INFO", "HPEXPIRETIME"], has_entry);
-        let has_field_expiry = match known {
-            Err(failure @ RequestError::Io { .. }) => return Err(source_error(failure)),
-            // Without DUMP, fields would lose their TTLs unnoticed.
-            Err(RequestError::Rejected(text)) if text.starts_with(NOPERM_PREFIX) => true,
-            // Old and third-party servers may lack COMMAND INFO.
-            known => known.unwrap_or(false),
+        let position = position.unwrap_or(ScanPosition { databases, cursor: "0".into() });
+        let inner_ttls = InnerTtls {
+            of_hash_fields: has_command(&mut connection, "HPEXPIRETIME")?,
+            of_set_members: has_command(&mut connection, "SPEXPIRETIME")?,
         };
-        let copies_indexes = url.database.is_none_or(|database| database == 0);
-        Ok(Self {
-            connection,
-            pattern,
-            position,
-            keys,
-            selected: None,
-            has_field_expiry,
-            copies_indexes,
-        })
+        Ok(Self { connection, pattern, position, selected: None, inner_ttls })
     }
 
-    fn copy_functions(&mut self, target: &mut dyn Sink) -> Result<(), Failure> {
-        match libraries(&mut self.connection) {
-            Ok(texts) => texts.iter().try_for_each(|text| target.library(text)),
-            Err(RequestError::Rejected(text)) if text.starts_with(NOPERM_PREFIX) => {
-                eprintln!(
-                    "This user may not run FUNCTION DUMP, so function libraries are left out."
-                );
-                Ok(())
-            }
-            // Only Redis 7.0 and later support functions.
-            Err(RequestError::Rejected(_)) => Ok(()),
-            Err(failure) => Err(source_error(failure)),
+    /// Copies the next page of keys. Returns whether more remain.
+    pub(super) fn copy_page(&mut self, target: &mut dyn Sink) -> Result<bool, Failure> {
+        let Some(&database) = self.position.databases.front() else { return Ok(false) };
+        if self.selected != Some(database) {
+            self.connection.select(database).map_err(source_error)?;
+            target.select(database)?;
+            self.selected = Some(database);
         }
+        let page = scan(&mut self.connection, &self.position.cursor, &self.pattern);
+        let (cursor, names) = page.map_err(source_error)?;
+        self.copy(database, names, target)?;
+        if cursor == "0" {
+            self.position.databases.pop_front();
+        }
+        self.position.cursor = cursor;
+        Ok(!self.position.databases.is_empty())
+    }
+
+    pub(super) fn position(&self) -> &ScanPosition {
+        &self.position
     }
 
     /// Copies these keys. Reads are pipelined, and each value is forwarded as it arrives.
-    fn copy(&mut self, names: Vec<Vec<u8>>, target: &mut dyn Sink) -> Result<(), Failure> {
-        let (source, has_field_expiry) = (&mut self.connection, self.has_field_expiry);
+    fn copy(
+        &mut self,
+        database: u64,
+        names: Vec<Vec<u8>>,
+        target: &mut dyn Sink,
+    ) -> Result<(), Failure> {
+        let (source, inner_ttls) = (&mut self.connection, self.inner_ttls);
         let mut requests = Vec::new();
         for name in &names {
             encode_command(&mut requests, &[b"TYPE", name]);
@@ -139,21 +143,23 @@ impl Redis {
             match copied {
                 Ok(copied) => copied?,
                 Err(RequestError::Rejected(text)) if text.starts_with("WRONGTYPE") => {
-                    match read_command(&key.kind, has_field_expiry) {
+                    match read_command(&key.kind, inner_ttls) {
                         Some(collection) => collections.push((key, collection)),
                         None => {
-                            target.skip(format!("Velodrome does not support type {}", key.kind))
+                            let name = shown_key(database, &key.name);
+                            target.skipped().add(unsupported_type(&key.kind), name);
                         }
                     }
                 }
                 Err(failure) => return Err(source_error(failure)),
             }
         }
-        self.copy_collections(&collections, target)
+        self.copy_collections(database, &collections, target)
     }
 
     fn copy_collections(
         &mut self,
+        database: u64,
         collections: &[(Key, &[&str])],
         target: &mut dyn Sink,
     ) -> Result<(), Failure> {
@@ -169,12 +175,17 @@ impl Redis {
             let expires_at_ms = key.ttl_ms.map(|ttl_ms| now_ms + ttl_ms);
             let copied = self.connection.receive(|reply| match reply {
                 Value::Bulk(payload) => {
-                    match split_payload(payload).filter(|(kind, object)| is_readable(*kind, object))
-                    {
-                        Some(value) => return Some(target.object(&key.name, value, expires_at_ms)),
-                        None if key.kind == "hash" => unreadable.push((key, expires_at_ms)),
-                        None => {
-                            target.skip(format!("its {} has an encoding that is too new", key.kind))
+                    match value_of_payload(payload) {
+                        Ok((kind, object)) => {
+                            return Some(target.object(&key.name, (kind, &object), expires_at_ms));
+                        }
+                        Err(Unsupported::Encoding) if key.kind == "hash" => {
+                            unreadable.push((key, expires_at_ms));
+                        }
+                        Err(reason) => {
+                            target
+                                .skipped()
+                                .add(reason.to_string(), shown_key(database, &key.name));
                         }
                     }
                     Some(Ok(()))
@@ -218,41 +229,14 @@ impl Redis {
     }
 }
 
-impl Source for Redis {
-    fn count(&self) -> u64 {
-        self.keys
-    }
-
-    fn copy_page(&mut self, target: &mut dyn Sink) -> Result<bool, Failure> {
-        if self.selected.is_none() {
-            self.copy_functions(target)?;
-            if self.copies_indexes {
-                copy_indexes(&mut self.connection, target)?;
-            }
+/// Sends a command without its arguments, because a source may forbid or lack COMMAND INFO.
+fn has_command(connection: &mut Connection, name: &str) -> Result<bool, Failure> {
+    match connection.call_with(&[name], |_| Some(true)) {
+        Err(RequestError::Rejected(text)) => {
+            Ok(text.starts_with(NOPERM_PREFIX) || text.contains("wrong number of arguments"))
         }
-        let Some(&database) = self.position.databases.front() else { return Ok(false) };
-        if self.selected != Some(database) {
-            self.connection.select(database).map_err(source_error)?;
-            target.select(database)?;
-            self.selected = Some(database);
-        }
-        let page = scan(&mut self.connection, &self.position.cursor, &self.pattern);
-        let (cursor, names) = page.map_err(source_error)?;
-        self.copy(names, target)?;
-        if cursor == "0" {
-            self.position.databases.pop_front();
-        }
-        self.position.cursor = cursor;
-        Ok(!self.position.databases.is_empty())
+        reply => reply.map_err(source_error),
     }
-
-    fn position(&self) -> Option<&Position> {
-        Some(&self.position)
-    }
-}
-
-pub(super) fn connect(url: &Url, tls: &TlsOptions) -> Result<Connection, Failure> {
-    server::connect(url, tls, source_error)
 }
 
 pub(super) fn copy_indexes(source: &mut Connection, target: &mut dyn Sink) -> Result<(), Failure> {
@@ -267,19 +251,4 @@ pub(super) fn databases(connection: &mut Connection) -> Result<Vec<(u64, u64)>, 
         Some((database.parse().ok()?, rest.split(',').next()?.parse().ok()?))
     };
     Ok(info.lines().filter_map(database).collect())
-}
-
-/// Converts a failed request to the source into an error for the user.
-pub(super) fn source_error(failure: RequestError) -> Failure {
-    match failure {
-        RequestError::Io { address, error } => {
-            usage_error(format!("cannot reach Redis at {address}: {error}"))
-        }
-        RequestError::Rejected(text)
-            if text.starts_with("NOAUTH") || text.starts_with("WRONGPASS") =>
-        {
-            "the source requires a valid password: set VELODROME_IMPORT_URL to redis://:PASSWORD@HOST".into()
-        }
-        RequestError::Rejected(text) => format!("the source rejected a command: {text}").into(),
-    }
 }

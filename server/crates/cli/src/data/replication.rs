@@ -3,9 +3,14 @@
 use velodrome_protocol::command::{Command, NewId, StreamCommand};
 use velodrome_protocol::resp::{Args, ArgumentBuffer};
 
+/// Whether a command changes nothing that Velodrome stores. BITCONVERT only makes a string a Roaring bitmap.
+pub(super) fn has_no_effect(args: Args<'_>) -> bool {
+    args.get(0).eq_ignore_ascii_case(b"BITCONVERT") || is_repeated_message(args)
+}
+
 /// Whether this is an idempotent XADD that added nothing. Redis propagates it unchanged, whereas one that added an
 /// entry has its ID. It must not run: the target may have forgotten the message, or never have seen it.
-pub(super) fn is_repeated_message(args: Args<'_>) -> bool {
+fn is_repeated_message(args: Args<'_>) -> bool {
     args.get(0).eq_ignore_ascii_case(b"XADD")
         && matches!(
             Command::decode(args),
@@ -16,15 +21,22 @@ pub(super) fn is_repeated_message(args: Args<'_>) -> bool {
         )
 }
 
-/// A primary's XADD or XTRIM as a client may send it; `None` if it may as it is.
+/// A primary's command as a client may send it; `None` if it may as it is.
 ///
-/// A primary turns `~` into the exact threshold that it has reached, but leaves the LIMIT in. It also gives an
-/// idempotent message its ID. Its replicas accept both, and from a client they are syntax errors.
+/// In XADD and XTRIM, a primary turns `~` into the exact threshold that it has reached, but leaves the LIMIT in. It
+/// also gives an idempotent message its ID. Its replicas accept both, and from a client they are syntax errors.
 pub(super) fn as_client_request(args: Args<'_>) -> Option<ArgumentBuffer> {
     let is = |at: usize, words: &[&str]| {
         at < args.len()
             && words.iter().any(|word| args.get(at).eq_ignore_ascii_case(word.as_bytes()))
     };
+    // The BITOP whose result is a Roaring bitmap.
+    if is(0, &["BITROAROP"]) {
+        let words: Vec<&[u8]> = std::iter::once(&b"BITOP"[..]).chain(args.iter().skip(1)).collect();
+        let mut request = ArgumentBuffer::default();
+        request.push(words.into_iter());
+        return Some(request);
+    }
     if !is(0, &["XADD", "XTRIM"]) {
         return None;
     }
@@ -61,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_limit_option_is_dropped() {
+    fn commands_of_a_primary_become_those_of_a_client() {
         for (line, expected) in [
             ("XTRIM s MINID = 5-0 limit 9", Some("XTRIM s MINID = 5-0")),
             (
@@ -72,6 +84,7 @@ mod tests {
                 "XADD LIMIT IDMP LIMIT LIMIT 1-1 LIMIT 2",
                 Some("XADD LIMIT REPLAYED IDMP LIMIT LIMIT 1-1 LIMIT 2"),
             ),
+            ("BITROAROP OR a b c", Some("BITOP OR a b c")),
             ("SORT s LIMIT 0 1", None),
             ("XADD", None),
         ] {

@@ -8,6 +8,8 @@ use crate::connection::{Connection, RequestError, TlsOptions, parse_address, tex
 use crate::{Failure, usage_error};
 
 const PORT: u16 = 6379;
+pub(super) const SLOTS_MOVED: &str = "slots of the source's cluster have moved or are moving, so keys may be \
+    missing. When its resharding or failover is over, empty the node and run this command again";
 
 /// A parsed URL.
 #[derive(Clone, Debug, PartialEq)]
@@ -49,50 +51,98 @@ impl Url {
             master,
         })
     }
+
+    /// The same login at an address that a server has reported.
+    pub(super) fn at(&self, address: &str) -> Result<Self, Failure> {
+        let parsed = parse_address(address, PORT).ok().and_then(|it| Address::parse(&it));
+        let invalid = || usage_error(format!("{} is no valid address", address.escape_debug()));
+        Ok(Self { address: parsed.ok_or_else(invalid)?, ..self.clone() })
+    }
+
+    /// `HOST:PORT`.
+    pub(super) fn endpoint(&self) -> String {
+        self.address.with_port(PORT)
+    }
+}
+
+/// The server that a URL leads to.
+pub(super) struct Located {
+    pub(super) url: Url,
+    pub(super) connection: Connection,
+    /// The addresses of its replicas, as far as a Sentinel has named them.
+    pub(super) replicas: Vec<String>,
 }
 
 /// Connects and authenticates. If the URL leads to a Sentinel, connects to its master, with the same password.
-pub(super) fn connect(
+pub(super) fn locate(
     url: &Url,
     tls: &TlsOptions,
     explain: fn(RequestError) -> Failure,
-) -> Result<Connection, Failure> {
-    let open = |address: &str| {
-        let mut connection = Connection::open(address, url.is_encrypted.then_some(tls))?;
+) -> Result<Located, Failure> {
+    let open = |url: &Url| {
+        let mut connection = Connection::open(&url.endpoint(), url.is_encrypted.then_some(tls))?;
         let mut args = vec!["AUTH", &url.user, &url.password];
         args.retain(|word| !word.is_empty());
         let login = (!url.password.is_empty()).then(|| connection.call(&args)).transpose();
         Ok((connection, login))
     };
-    let (mut connection, mut login) = open(&url.address.with_port(PORT)).map_err(explain)?;
+    let (mut url, mut replicas) = (url.clone(), Vec::new());
+    let (mut connection, mut login) = open(&url).map_err(explain)?;
     // A Sentinel often has no password, and then refuses AUTH.
     if connection.call(&["INFO", "server"]).is_ok_and(|it| it.contains("_mode:sentinel")) {
-        let masters = connection.call_with(&["SENTINEL", "MASTERS"], parse_masters);
-        let address = choose_master(masters.map_err(explain)?, url.master.as_deref())?;
-        (connection, login) = open(&address).map_err(explain)?;
+        let masters = connection.call_with(&["SENTINEL", "MASTERS"], parse_servers);
+        let (name, address) = choose_master(masters.map_err(explain)?, url.master.as_deref())?;
+        // If it refuses, the master still names those that are connected.
+        let known = connection.call_with(&["SENTINEL", "REPLICAS", &name], parse_servers);
+        replicas.extend(known.into_iter().flatten().map(|(_, address)| address));
+        url = url.at(&address)?;
+        (connection, login) = open(&url).map_err(explain)?;
     }
-    login.map(|_| connection).map_err(explain)
+    login.map(|_| Located { url, connection, replicas }).map_err(explain)
 }
 
-/// The name and the address of each master.
-fn parse_masters(reply: &Value<'_>) -> Option<Vec<(String, String)>> {
-    let master = |it: &Value<'_>| {
+/// The name and the address of each server in a Sentinel's list.
+fn parse_servers(reply: &Value<'_>) -> Option<Vec<(String, String)>> {
+    let server = |it: &Value<'_>| {
         let field = |name| text_of(it.field(name)?);
         Some((field("name")?, format!("{}:{}", field("ip")?, field("port")?)))
     };
-    reply.items().iter().map(master).collect()
+    reply.items().iter().map(server).collect()
 }
 
-fn choose_master(masters: Vec<(String, String)>, name: Option<&str>) -> Result<String, Failure> {
+fn choose_master(
+    masters: Vec<(String, String)>,
+    name: Option<&str>,
+) -> Result<(String, String), Failure> {
     let mut matching = masters.iter().filter(|it| name.is_none_or(|name| it.0 == name));
-    if let (Some((_, address)), None) = (matching.next(), matching.next()) {
-        return parse_address(address, PORT);
+    if let (Some(master), None) = (matching.next(), matching.next()) {
+        return Ok(master.clone());
     }
     let names: Vec<_> = masters.iter().map(|it| it.0.escape_debug().to_string()).collect();
     Err(usage_error(format!(
         "the URL must end with #NAME, where NAME is one of this Sentinel's masters: {}",
         names.join(", ")
     )))
+}
+
+/// Connects to the source of an import.
+pub(super) fn connect(url: &Url, tls: &TlsOptions) -> Result<Connection, Failure> {
+    locate(url, tls, source_error).map(|it| it.connection)
+}
+
+/// Converts a failed request to the source of an import into an error for the user.
+pub(super) fn source_error(failure: RequestError) -> Failure {
+    let has_code = |text: &str, codes: &[&str]| codes.iter().any(|it| text.starts_with(it));
+    match failure {
+        RequestError::Io { address, error } => {
+            usage_error(format!("cannot reach Redis at {address}: {error}"))
+        }
+        RequestError::Rejected(text) if has_code(&text, &["NOAUTH", "WRONGPASS"]) => {
+            "the source requires a valid password: set VELODROME_IMPORT_URL to redis://:PASSWORD@HOST".into()
+        }
+        RequestError::Rejected(text) if has_code(&text, &["MOVED ", "ASK "]) => SLOTS_MOVED.into(),
+        RequestError::Rejected(text) => format!("the source rejected a command: {text}").into(),
+    }
 }
 
 #[cfg(test)]

@@ -3,7 +3,9 @@
 use velodrome_commands::file::{CLIENT_FLAGS_FIELD, RdbRecord, string_value};
 use velodrome_process::clock::wall_ms;
 
+use super::findings::Findings;
 use super::indexes::Index;
+use super::keyspace::shown_key;
 use crate::Failure;
 use crate::connection::lossy_string;
 
@@ -33,8 +35,13 @@ pub(super) trait Sink {
     /// A search index. It comes before the first `select`.
     fn index(&mut self, index: &Index) -> Result<(), Failure>;
 
-    /// Counts a key that cannot be handled.
-    fn skip(&mut self, reason: String);
+    /// The keys that cannot be handled, by reason.
+    fn skipped(&mut self) -> &mut Findings;
+
+    /// Whether a key has been skipped or rejected so far.
+    fn has_lost_keys(&mut self) -> bool {
+        !self.skipped().is_empty()
+    }
 
     /// Counts a key whose expiry time has passed.
     fn skip_expired(&mut self);
@@ -52,6 +59,7 @@ pub(super) trait Sink {
 /// Passes the records of an RDB file to a sink.
 #[derive(Default)]
 pub(super) struct RecordLoader {
+    database: u64,
     /// The client flags of the next key.
     client_flags: u32,
 }
@@ -64,18 +72,23 @@ impl RecordLoader {
     ) -> Result<(), Failure> {
         let client_flags = std::mem::take(&mut self.client_flags);
         match record {
-            RdbRecord::Database(database) => return sink.select(*database),
+            RdbRecord::Database(database) => {
+                self.database = *database;
+                return sink.select(*database);
+            }
             RdbRecord::Function(text) => return sink.library(text),
             RdbRecord::Field { name, value } if name == CLIENT_FLAGS_FIELD => {
                 self.client_flags = number(value, "client flags")?;
             }
-            RdbRecord::Key { object: None, .. } => sink.skip(UNSUPPORTED_TYPE.into()),
-            RdbRecord::Key { name, expires_at_ms, kind, object: Some(object) } => {
+            RdbRecord::Key { name, value: Err(reason), .. } => {
+                sink.skipped().add(reason.to_string(), shown_key(self.database, name));
+            }
+            RdbRecord::Key { name, expires_at_ms, value: Ok((kind, object)) } => {
                 let ttl_ms = expires_at_ms.map(|at_ms| at_ms.saturating_sub(wall_ms()));
                 match (client_flags != 0).then(|| string_value(object)).flatten() {
                     _ if ttl_ms == Some(0) => sink.skip_expired(),
                     Some(value) => return sink.string(name, &value, ttl_ms, client_flags),
-                    None => return sink.object(name, (*kind, object), *expires_at_ms),
+                    None => return sink.object(name, (*kind, &object[..]), *expires_at_ms),
                 }
             }
             RdbRecord::Field { .. } | RdbRecord::Keys(_) | RdbRecord::Other | RdbRecord::End => {}
@@ -83,8 +96,6 @@ impl RecordLoader {
         Ok(())
     }
 }
-
-pub(super) const UNSUPPORTED_TYPE: &str = "Velodrome does not support arrays, or this module type";
 
 /// Parses a number that the source has sent as `what`.
 pub(super) fn number<T: std::str::FromStr>(text: &[u8], what: &str) -> Result<T, Failure> {

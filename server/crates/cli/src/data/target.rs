@@ -1,6 +1,6 @@
 //! The node into which keys are imported.
 
-use std::collections::BTreeMap;
+use std::str::FromStr;
 use std::time::Duration;
 
 use velodrome_commands::file::string_value;
@@ -11,7 +11,9 @@ use velodrome_process::clock::wall_ms;
 use velodrome_protocol::resp::{Value, encode_command};
 
 use super::failover::is_transient;
+use super::findings::Findings;
 use super::indexes::{Index, IndexTally};
+use super::keyspace::shown_key;
 use super::sink::Sink;
 use crate::Failure;
 use crate::connection::{Connection, RequestError, text_of};
@@ -27,6 +29,7 @@ pub(super) struct Target {
     pub(super) connection: Connection,
     /// Do not overwrite existing keys.
     keep: bool,
+    database: u64,
     requests: Vec<u8>,
     /// The number of outstanding replies for each key.
     replies_due: Vec<usize>,
@@ -51,19 +54,14 @@ pub(super) struct Tally {
     /// Keys of a file whose expiry time has passed.
     expired: u64,
     /// Keys that could not be copied, by reason.
-    skipped: BTreeMap<String, u64>,
+    skipped: Findings,
     rejected: u64,
     first_rejection: String,
 }
 
 impl Target {
     pub(super) fn new(mut connection: Connection, keep: bool) -> Result<Self, Failure> {
-        let parse = |reply: &Value<'_>| text_of(reply.items().get(1)?)?.parse().ok();
-        let value_len_max =
-            match connection.call_with(&["CONFIG", "GET", "proto-max-bulk-len"], parse) {
-                Err(RequestError::Rejected(_)) => usize::MAX,
-                len_max => len_max?,
-            };
+        let value_len_max = setting(&mut connection, "proto-max-bulk-len")?.unwrap_or(usize::MAX);
         let evictions_before = evictions(&mut connection)?;
         if evictions_before.is_none() {
             eprintln!(
@@ -73,6 +71,7 @@ impl Target {
         Ok(Self {
             connection,
             keep,
+            database: 0,
             requests: Vec::new(),
             replies_due: Vec::new(),
             value_len_max,
@@ -132,15 +131,15 @@ impl Target {
     }
 
     /// Whether the node accepts an argument of this length. If not, the key is counted as skipped.
-    fn accepts(&mut self, len: usize) -> bool {
-        if len <= self.value_len_max {
-            return true;
+    fn accepts(&mut self, key: &[u8], len: usize) -> bool {
+        if len > self.value_len_max {
+            self.skip(too_long(self.value_len_max), key);
         }
-        self.skip(format!(
-            "the value is longer than the node's limit of {} bytes; raise --value-len-max",
-            number(self.value_len_max as u64)
-        ));
-        false
+        len <= self.value_len_max
+    }
+
+    fn skip(&mut self, reason: String, key: &[u8]) {
+        self.tally.skipped.add(reason, shown_key(self.database, key));
     }
 }
 
@@ -151,11 +150,12 @@ impl Sink for Target {
 
     fn handled(&self) -> u64 {
         let Tally { copied, kept, expired, rejected, skipped, .. } = &self.tally;
-        copied + kept + expired + rejected + skipped.values().sum::<u64>()
+        copied + kept + expired + rejected + skipped.count()
     }
 
     fn select(&mut self, database: u64) -> Result<(), Failure> {
         self.flush()?;
+        self.database = database;
         self.connection.select(database).map_err(|error| self.failure(error))
     }
 
@@ -166,7 +166,7 @@ impl Sink for Target {
         ttl_ms: Option<u64>,
         client_flags: u32,
     ) -> Result<(), Failure> {
-        if !self.accepts(value.len()) {
+        if !self.accepts(key, value.len()) {
             return Ok(());
         }
         let (ttl, flags) = (ttl_ms.map(|ttl_ms| ttl_ms.to_string()), client_flags.to_string());
@@ -196,29 +196,35 @@ impl Sink for Target {
             let ttl_ms = expires_at_ms.map(|at_ms| at_ms.saturating_sub(wall_ms()).max(1));
             return self.string(key, &value, ttl_ms, 0);
         }
-        let Some(payloads) = restore_payloads_from_rdb(kind, object) else {
-            self.skip("the value is corrupt, or longer than 2 GiB".into());
+        let Some(payloads) = restore_payloads_from_rdb(kind, object).filter(|it| !it.is_empty())
+        else {
+            self.skip("the value is corrupt, or longer than 2 GiB".into(), key);
             return Ok(());
         };
-        if !payloads.iter().all(|payload| self.accepts(payload.len())) {
+        if !payloads.iter().all(|payload| self.accepts(key, payload.len())) {
             return Ok(());
         }
-        let expires_at_ms = expires_at_ms.unwrap_or(0).to_string();
-        let requests: Vec<_> = restore_requests(key, &expires_at_ms, &payloads).collect();
+        let at_ms = expires_at_ms.unwrap_or(0).to_string();
+        let requests: Vec<_> = restore_requests(key, &at_ms, &payloads).collect();
         let mut requests: Vec<&[&[u8]]> = requests.iter().map(<[_; 6]>::as_slice).collect();
         let if_absent;
         if self.keep {
             if_absent = [&requests[0][..4], &[b"ABSTTL"]].concat();
             requests[0] = &if_absent;
         }
-        if self.keep && requests.len() > 1 {
-            // Further chunks must not be appended to a key that was there before.
-            if !self.write_uncounted(|it| it.send(&requests[..1]))? {
+        // One chunk at a time, so that the node serves its clients and replicas in between. None may be appended to
+        // a key that was there before.
+        let (earlier, last) = requests.split_at(requests.len() - 1);
+        for request in earlier {
+            if !self.write_uncounted(|it| it.send(&[request]))? {
                 return Ok(());
             }
-            requests.remove(0);
         }
-        self.send(&requests)
+        if earlier.is_empty() || expires_at_ms.is_none() {
+            return self.send(last);
+        }
+        // If the key has expired between two chunks, the later one has created it without a TTL.
+        self.send(&[last[0], &[b"PEXPIREAT", key, at_ms.as_bytes()]])
     }
 
     fn library(&mut self, text: &[u8]) -> Result<(), Failure> {
@@ -243,8 +249,12 @@ impl Sink for Target {
         created.map_err(|error| self.failure(error))
     }
 
-    fn skip(&mut self, reason: String) {
-        *self.tally.skipped.entry(reason).or_default() += 1;
+    fn skipped(&mut self) -> &mut Findings {
+        &mut self.tally.skipped
+    }
+
+    fn has_lost_keys(&mut self) -> bool {
+        self.tally.rejected > 0 || !self.tally.skipped.is_empty()
     }
 
     fn finish(&mut self, elapsed: Duration) -> Result<String, Failure> {
@@ -298,6 +308,24 @@ pub(super) fn restore_requests<'a>(
     })
 }
 
+/// Why a value is skipped.
+pub(super) fn too_long(value_len_max: usize) -> String {
+    let limit = number(value_len_max as u64);
+    format!("the value is longer than the node's limit of {limit} bytes; raise --value-len-max")
+}
+
+/// A setting of the node. `None` if the user may not ask.
+pub(super) fn setting<T: FromStr>(
+    connection: &mut Connection,
+    name: &str,
+) -> Result<Option<T>, RequestError> {
+    let parse = |reply: &Value<'_>| text_of(reply.items().get(1)?)?.parse().ok();
+    match connection.call_with(&["CONFIG", "GET", name], parse) {
+        Err(RequestError::Rejected(text)) if !text.starts_with("NOAUTH") => Ok(None),
+        value => value.map(Some),
+    }
+}
+
 /// The evictions on all nodes that reply. `None` if the user may not ask.
 fn evictions(connection: &mut Connection) -> Result<Option<u64>, RequestError> {
     let stats = match connection.call_json::<ClusterStats>(&["CLUSTER", "STATS"]) {
@@ -332,8 +360,8 @@ impl Tally {
         if self.expired > 0 {
             text += &format!("{} had expired.\n", number(self.expired));
         }
-        for (reason, count) in &self.skipped {
-            text += &format!("{} skipped: {reason}.\n", number(*count));
+        for (reason, count, names) in self.skipped.kinds() {
+            text += &format!("{count} skipped: {reason}: {names}\n");
         }
         text += &self.indexes.lines;
         if self.rejected > 0 {

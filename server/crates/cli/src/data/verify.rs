@@ -1,12 +1,13 @@
 //! `data import --verify`: compares the source's keys with the node's, and writes nothing.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::HashSet;
 use std::time::Duration;
 
 use velodrome_commands::file::{digest, split_payload, string_digest};
 use velodrome_process::clock::wall_ms;
 use velodrome_protocol::resp::{Value, encode_command};
 
+use super::findings::Findings;
 use super::indexes::{Index, index_names};
 use super::keyspace::{Fingerprint, Fingerprinter, key_counts, libraries, scan, shown_key};
 use super::sink::Sink;
@@ -18,8 +19,6 @@ use crate::table::number;
 pub(super) const EXPIRY_TOLERANCE_MS: u64 = 2_000;
 /// Keys in one pipeline: few, because the replies contain their values.
 const PIPELINE_KEYS_MAX: usize = 64;
-/// Keys that the report names for each kind of difference.
-const EXAMPLES_MAX: usize = 5;
 
 pub(super) struct Verifier {
     connection: Connection,
@@ -30,8 +29,8 @@ pub(super) struct Verifier {
     fingerprinter: Fingerprinter,
     seen: HashSet<(u64, Fingerprint)>,
     equal: u64,
-    /// By kind: their number, and examples.
-    differences: BTreeMap<String, (u64, Vec<String>)>,
+    differences: Findings,
+    skipped: Findings,
     /// Hash fields that expire by then are ignored on both sides.
     horizon_ms: u64,
 }
@@ -52,12 +51,13 @@ impl Verifier {
         Self {
             connection,
             scope: (pattern.unwrap_or_else(|| "*".into()), database),
-            database: 0,
+            database: database.unwrap_or(0),
             unchecked: Vec::new(),
             fingerprinter: Fingerprinter::default(),
             seen: HashSet::new(),
             equal: 0,
-            differences: BTreeMap::new(),
+            differences: Findings::default(),
+            skipped: Findings::default(),
             horizon_ms: wall_ms() + EXPIRY_TOLERANCE_MS,
         }
     }
@@ -70,12 +70,8 @@ impl Verifier {
         if self.unchecked.len() < PIPELINE_KEYS_MAX { Ok(()) } else { self.flush() }
     }
 
-    fn record(&mut self, difference: &str, key: Option<&[u8]>) {
-        let (count, examples) = self.differences.entry(difference.into()).or_default();
-        *count += 1;
-        if let Some(key) = key.filter(|_| examples.len() < EXAMPLES_MAX) {
-            examples.push(shown_key(self.database, key));
-        }
+    fn record(&mut self, difference: &str, name: &[u8]) {
+        self.differences.add(difference.into(), shown_key(self.database, name));
     }
 
     fn find_extra_keys(&mut self) -> Result<(), Failure> {
@@ -90,7 +86,7 @@ impl Verifier {
                     if self.seen.insert((database, self.fingerprinter.of(&name)))
                         && !self.expires_soon(&name)?
                     {
-                        self.record("only on the node", Some(&name));
+                        self.record("only on the node", &name);
                     }
                 }
                 cursor = (next != "0").then_some(next);
@@ -174,7 +170,7 @@ impl Sink for Verifier {
     fn library(&mut self, text: &[u8]) -> Result<(), Failure> {
         self.flush()?;
         if !libraries(&mut self.connection)?.iter().any(|library| library == text) {
-            let first_line = text.split(|byte| *byte == b'\n').next();
+            let first_line = text.split(|byte| *byte == b'\n').next().unwrap_or_default();
             self.record("missing among the function libraries", first_line);
         }
         Ok(())
@@ -183,13 +179,13 @@ impl Sink for Verifier {
     fn index(&mut self, index: &Index) -> Result<(), Failure> {
         self.flush()?;
         if !index_names(&mut self.connection)?.contains(&index.name) {
-            self.record("missing among the search indexes", Some(&index.name));
+            self.record("missing among the search indexes", &index.name);
         }
         Ok(())
     }
 
-    fn skip(&mut self, reason: String) {
-        self.record(&format!("not compared: {reason}"), None);
+    fn skipped(&mut self) -> &mut Findings {
+        &mut self.skipped
     }
 
     fn skip_expired(&mut self) {}
@@ -201,7 +197,7 @@ impl Sink for Verifier {
         for (key, expected) in unchecked {
             let compare = |reply: &Value<'_>| Some(expected.difference(reply, self.horizon_ms));
             match self.connection.receive(compare)? {
-                Some(difference) => self.record(difference, Some(&key)),
+                Some(difference) => self.record(difference, &key),
                 None => self.equal += 1,
             }
         }
@@ -217,16 +213,15 @@ impl Sink for Verifier {
         self.flush()?;
         self.find_extra_keys()?;
         let (equal, seconds) = (number(self.equal), elapsed.as_secs_f64());
-        if self.differences.is_empty() {
+        if self.differences.is_empty() && self.skipped.is_empty() {
             return Ok(format!("No differences. Keys compared: {equal}, in {seconds:.1} s.\n"));
         }
         let mut text = format!("the two sides differ.\n{equal} equal");
-        for (difference, (count, examples)) in &self.differences {
-            text += &format!("\n{} {difference}", number(*count));
-            if !examples.is_empty() {
-                let more = if examples.len() < *count as usize { ", …" } else { "" };
-                text += &format!(": {}{more}", examples.join(", "));
-            }
+        for (difference, count, names) in self.differences.kinds() {
+            text += &format!("\n{count} {difference}: {names}");
+        }
+        for (reason, count, names) in self.skipped.kinds() {
+            text += &format!("\n{count} not compared: {reason}: {names}");
         }
         Err(text.into())
     }

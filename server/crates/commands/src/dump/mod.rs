@@ -5,12 +5,14 @@
 //! ```
 
 pub(crate) mod compact;
+mod conversion;
 mod digest;
 pub mod file;
 mod file_writer;
 mod functions;
 pub(crate) mod module;
 pub(crate) mod read;
+mod roaring;
 #[cfg(test)]
 mod tests;
 pub(crate) mod write;
@@ -27,6 +29,7 @@ use crate::collections::{CollectionRef, WrongType, apply_edits, bulk_or_null, lo
 use crate::set::item_expiry;
 use crate::types::PackedType;
 use crate::{Budget, CommandEffects, ExecContext, Failure, engine_failure, invalid_expire};
+use conversion::{CONVERTED, Templates, convert};
 use read::RestoreError::Corrupt;
 use read::{LZF_RATIO_MAX, Object, Reader};
 
@@ -41,10 +44,14 @@ const VERSION_WITHOUT_STREAMS: u16 = 9;
 const STREAM: u8 = 19;
 /// The first version with hash field expiration: Redis 7.4.
 const VERSION_WITH_FIELD_TTLS: u16 = 12;
-/// The highest version known: Valkey 9's. Those of Redis are far below it.
-const VERSION_MAX: u16 = 80;
+const VERSION_OF_VALKEY_9: u16 = 80;
+/// The highest version known: Valkey 9.2's. Those of Redis are far below it.
+const VERSION_MAX: u16 = 81;
 /// Longer collections are restored in chunks of about this length.
 const CHUNK_BYTES: usize = 8 << 20;
+/// The same for an import. Its node may be serving, and builds a chunk without a pause: 8 MiB of a sorted set take
+/// long enough for a failover.
+const IMPORT_CHUNK_BYTES: usize = 256 << 10;
 /// The budget for one value of an RDB file: twice the longest collection.
 const FILE_VALUE_BYTES_MAX: u32 = 2 << 30;
 /// Usually enough for what a payload adds to a packed value.
@@ -118,6 +125,10 @@ fn dump_collection(view: &View<'_>) -> Vec<u8> {
 /// The RESTORE payloads for a collection in its flat form. A long one is split into chunks, of
 /// which all but the first are for `RESTORE … APPEND`.
 pub fn restore_payloads(kind: Kind, flat_form: &[u8]) -> impl Iterator<Item = Vec<u8>> {
+    chunks(kind, flat_form, CHUNK_BYTES)
+}
+
+fn chunks(kind: Kind, flat_form: &[u8], chunk_bytes: usize) -> impl Iterator<Item = Vec<u8>> {
     let mut rows = Rows::of(kind, flat_form).peekable();
     // Each chunk of a stream starts with the rows before the entries, and splits happen only at entries.
     let metadata = rows.clone().take_while(move |row| !may_start_chunk(kind, row));
@@ -128,7 +139,7 @@ pub fn restore_payloads(kind: Kind, flat_form: &[u8]) -> impl Iterator<Item = Ve
         if !std::mem::take(&mut is_first) {
             chunk.extend(metadata.clone());
         }
-        while let Some(row) = rows.next_if(|row| len < CHUNK_BYTES || !may_start_chunk(kind, row)) {
+        while let Some(row) = rows.next_if(|row| len < chunk_bytes || !may_start_chunk(kind, row)) {
             len += 1 + row.name.len() + row.value.len();
             chunk.push(row);
         }
@@ -147,24 +158,26 @@ pub fn restore_payloads_from_rdb(kind: u8, object: &[u8]) -> Option<Vec<Vec<u8>>
     // A short value can still be long once it is decompressed.
     let fits = || {
         Object::parse(kind, &mut Reader(object))
-            .is_some_and(|it| it.edits(Budget::new(CHUNK_BYTES as u32)).is_ok())
+            .is_some_and(|it| it.edits(Budget::new(IMPORT_CHUNK_BYTES as u32)).is_ok())
     };
     if matches!(kind, 0 | module::MODULE)
         || object.len() <= CHUNK_BYTES / LZF_RATIO_MAX
-        || object.len() <= CHUNK_BYTES && fits()
+        || object.len() <= IMPORT_CHUNK_BYTES && fits()
     {
         return Some(vec![add_footer([&[kind], object].concat())]);
     }
     let budget = Budget::new(FILE_VALUE_BYTES_MAX);
     let edits = Object::parse(kind, &mut Reader(object))?.edits(budget).ok()?;
-    Some(restore_payloads(edits.kind(), &edits.to_flat(0)).collect())
+    // Each chunk of a stream repeats its groups with their pending entries.
+    let chunk_bytes = if edits.kind() == Kind::Stream { CHUNK_BYTES } else { IMPORT_CHUNK_BYTES };
+    Some(chunks(edits.kind(), &edits.to_flat(0), chunk_bytes).collect())
 }
 
 /// Appends the version and checksum to a type byte and value, which gives a RESTORE payload.
 pub(crate) fn add_footer(mut object: Vec<u8>) -> Vec<u8> {
     let version = match object.first() {
         Some(&write::EXPIRING_HASH) => VERSION_WITH_FIELD_TTLS,
-        Some(&file::VALKEY_EXPIRING_HASH) => VERSION_MAX,
+        Some(&file::VALKEY_EXPIRING_HASH) => VERSION_OF_VALKEY_9,
         Some(&(STREAM | file::FUNCTION)) | None => VERSION,
         _ => VERSION_WITHOUT_STREAMS,
     };
@@ -209,9 +222,16 @@ pub(crate) fn restore(
     };
     let item_expiry = item_expiry(expiry, ctx).ok_or_else(|| invalid_expire("restore"))?;
     let object = file::split_payload(payload).filter(|_| has_known_version(payload));
-    let (kind, object) = object.ok_or(CORRUPT_PAYLOAD)?;
+    let (mut kind, object) = object.ok_or(CORRUPT_PAYLOAD)?;
+    let converted;
     let mut from = Reader(object);
     let mut budget = ctx.result_limit.value_budget();
+    if CONVERTED.contains(&kind) {
+        let value = convert(kind, &mut from, &Templates::new(), budget);
+        let value = value.filter(|_| from.0.is_empty()).ok_or(Corrupt)?;
+        (kind, converted) = value.map_err(|reason| format!("ERR {reason}"))?;
+        from = Reader(&converted);
+    }
     match Object::parse(kind, &mut from).filter(|_| from.0.is_empty()).ok_or(Corrupt)? {
         Object::String(text) => {
             let value = text.read(&mut budget)?;

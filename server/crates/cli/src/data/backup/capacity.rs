@@ -63,7 +63,7 @@ impl Footprint {
         if let RdbRecord::Database(database) = record {
             self.selected = *database;
         }
-        let RdbRecord::Key { name, expires_at_ms, kind, object: Some(object) } = record else {
+        let RdbRecord::Key { name, expires_at_ms, value: Ok((kind, object)) } = record else {
             return;
         };
         let bytes = (name.len() + object.len() + KEY_OVERHEAD_BYTES) as u64;

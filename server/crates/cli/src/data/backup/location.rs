@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::{env, fmt};
 
-use velodrome_commands::file::{Checksum, HEADER_LEN, RdbRecord, parse_record};
+use velodrome_commands::file::{Checksum, HEADER_LEN, RdbRecord, RecordParser};
 use velodrome_process::failure::UNUSABLE;
 
 use super::BACKUP_FILE;
@@ -233,9 +233,9 @@ impl Folder {
             Self::S3(bucket, prefix) => Stored::Object { bucket, key: prefix + BACKUP_FILE, len },
         };
         start.bytes().and_then(|it| it.take(len).read_to_end(&mut head)).ok()?;
-        let mut at = HEADER_LEN;
+        let (mut parser, mut at) = (RecordParser::new(&head), HEADER_LEN);
         loop {
-            match parse_record(head.get(at..)?) {
+            match parser.parse(head.get(at..)?) {
                 Some((RdbRecord::End, _)) => return Some(0),
                 Some((RdbRecord::Key { .. }, _)) | None => return Some(member.len - at as u64),
                 Some((_, len)) => at += len,

@@ -13,8 +13,8 @@ use velodrome_ring::settings::{COLOCATE_DATABASES, Values};
 use super::cluster::report;
 use crate::Failure;
 use crate::connection::{Connection, RequestError};
-use crate::data::cutover::REPLICAS;
 use crate::data::failover::{FAILOVER_MAX, RETRY_DELAY, retrying};
+use crate::data::hold::REPLICAS;
 
 /// The settings of a running node or cluster.
 pub(super) struct Settings(SettingsReport);

@@ -18,8 +18,9 @@ use velodrome_commands::file::MAGICS;
 use self::commands::CommandReader;
 use self::replay::Replay;
 use super::import::Source;
-use super::rdb::Rdb;
+use super::rdb::{COMPRESSED_MAGIC, Rdb};
 use super::sink::Sink;
+use super::survey::Survey;
 use crate::{Failure, unreadable};
 
 /// Opens an RDB file, an append-only file, a manifest, or a directory with these.
@@ -57,14 +58,18 @@ impl Source for AppendOnly {
         !matches!(self.stage, Stage::Copying)
     }
 
+    fn survey(&mut self, survey: &mut Survey) -> Result<(), Failure> {
+        while self.replay.copy_page(survey)? {}
+        self.replay.rewind();
+        Ok(())
+    }
+
     fn copy_page(&mut self, target: &mut dyn Sink) -> Result<bool, Failure> {
         let (replay, is_last) = (&mut self.replay, self.files.is_empty());
         let has_more = match &mut self.stage {
             Stage::Start => false,
-            Stage::Preamble(_, rdb) => rdb.read_page(|record| replay.load(record, target))?,
-            Stage::Commands(reader) => {
-                reader.read_page(is_last, |args| replay.run(args, target))?
-            }
+            Stage::Preamble(_, rdb) => rdb.read_page(|record| replay.load(record))?,
+            Stage::Commands(reader) => reader.read_page(is_last, |args| replay.run(args))?,
             Stage::Copying => return replay.copy_page(target),
         };
         if !has_more {
@@ -100,6 +105,9 @@ fn is_lone_snapshot(path: &Path) -> Result<bool, Failure> {
         .read_exact(&mut start)
         .and_then(|()| file.seek(SeekFrom::End(-9)))
         .and_then(|_| file.read_exact(&mut end));
+    if start.starts_with(COMPRESSED_MAGIC) {
+        return Ok(true);
+    }
     if is_read.is_err() || !MAGICS.iter().any(|magic| start.starts_with(magic)) {
         return Ok(false);
     }

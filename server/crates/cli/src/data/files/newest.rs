@@ -7,11 +7,12 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use velodrome_commands::file::{HEADER_LEN, MAGICS, RdbRecord, parse_record};
+use velodrome_commands::file::{HEADER_LEN, MAGICS, RdbRecord, RecordParser};
 use velodrome_config::RedisFiles;
 use velodrome_process::failure::UNUSABLE;
 
 use super::manifest::{files, has_manifest};
+use crate::data::rdb::decompressed;
 use crate::data::sink::number;
 use crate::{Failure, unreadable};
 
@@ -87,8 +88,9 @@ impl DataFile {
             modified = modified.max(metadata.modified().map_err(unreadable(part.display()))?);
             created = created.or(metadata.created().ok());
         }
-        let read =
-            File::open(&parts[0]).and_then(|it| it.take(HEADER_BYTES_MAX).read_to_end(&mut start));
+        let read = File::open(&parts[0])
+            .and_then(decompressed)
+            .and_then(|it| it.take(HEADER_BYTES_MAX).read_to_end(&mut start));
         read.map_err(unreadable(parts[0].display()))?;
         let began = began_at(&start);
         // A snapshot has the data of the moment at which it began, and the append-only file grows while it is written.
@@ -104,7 +106,8 @@ impl DataFile {
 fn began_at(start: &[u8]) -> Option<SystemTime> {
     let mut rest =
         start.get(HEADER_LEN..).filter(|_| MAGICS.iter().any(|it| start.starts_with(it)))?;
-    while let Some((RdbRecord::Field { name, value }, len)) = parse_record(rest) {
+    let mut parser = RecordParser::new(start);
+    while let Some((RdbRecord::Field { name, value }, len)) = parser.parse(rest) {
         if name == b"ctime" {
             return Some(SystemTime::UNIX_EPOCH + SECOND * number::<u32>(&value, "ctime").ok()?);
         }

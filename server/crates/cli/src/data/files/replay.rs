@@ -19,9 +19,10 @@ use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoded, Encoder, Proto, Va
 
 use crate::Failure;
 use crate::connection::lossy_string;
-use crate::data::keyspace::library_name;
-use crate::data::replication::{as_client_request, is_repeated_message};
-use crate::data::sink::{RecordLoader, Sink, UNSUPPORTED_TYPE};
+use crate::data::findings::Findings;
+use crate::data::keyspace::{library_name, shown_key};
+use crate::data::replication::{as_client_request, has_no_effect};
+use crate::data::sink::{RecordLoader, Sink};
 use crate::data::target::restore_requests;
 
 const NOW_MS: u64 = 1;
@@ -36,8 +37,9 @@ pub(super) struct Replay {
     /// Function libraries by name.
     libraries: BTreeMap<Vec<u8>, Vec<u8>>,
     pattern: Option<String>,
-    /// The database and the position from which keys are copied next.
-    cursor: (u8, Cursor),
+    skipped: Findings,
+    /// The database and the position from which keys are copied next; `None` before the first page.
+    cursor: Option<(u8, Cursor)>,
 }
 
 #[derive(Default)]
@@ -61,8 +63,8 @@ impl Replay {
         (config.policy, config.limits.value_len_max) = (Policy::NoEviction, VALUE_LEN_BYTES_MAX);
         let engine = Engine::new(config, NoEffects::default())
             .map_err(|error| format!("cannot replay the append-only file: {error}"))?;
-        let (libraries, cursor) = (BTreeMap::new(), (0, Cursor(0)));
-        Ok(Self { engine, database: 0, libraries, pattern, cursor })
+        let (libraries, skipped) = Default::default();
+        Ok(Self { engine, database: 0, libraries, pattern, skipped, cursor: None })
     }
 
     /// Each file, and the commands behind a preamble, start in database 0.
@@ -70,17 +72,13 @@ impl Replay {
         self.database = 0;
     }
 
-    /// Applies a record of the RDB preamble. `target` counts what is skipped.
-    pub(super) fn load(
-        &mut self,
-        record: &RdbRecord<'_>,
-        target: &mut dyn Sink,
-    ) -> Result<(), Failure> {
+    /// Applies a record of the RDB preamble.
+    pub(super) fn load(&mut self, record: &RdbRecord<'_>) -> Result<(), Failure> {
         match record {
             RdbRecord::Database(number) => self.database = database(*number)?,
             RdbRecord::Function(text) => self.add_library(text),
-            RdbRecord::Key { object: None, .. } => target.skip(UNSUPPORTED_TYPE.into()),
-            RdbRecord::Key { name, expires_at_ms, kind, object: Some(object) } => {
+            RdbRecord::Key { name, value: Err(reason), .. } => self.skip(reason.to_string(), name),
+            RdbRecord::Key { name, expires_at_ms, value: Ok((kind, object)) } => {
                 let failed =
                     |text: String| format!("cannot load the key {}: {text}", name.escape_ascii());
                 let expires_at_ms = expires_at_ms.unwrap_or(0).to_string();
@@ -89,7 +87,7 @@ impl Replay {
                 for args in restore_requests(name, &expires_at_ms, &payloads) {
                     let mut request = ArgumentBuffer::default();
                     request.push(args.into_iter());
-                    self.run(request.all(), target).map_err(failed)?;
+                    self.run(request.all()).map_err(failed)?;
                 }
             }
             RdbRecord::Field { .. } | RdbRecord::Keys(_) | RdbRecord::Other | RdbRecord::End => {}
@@ -97,18 +95,19 @@ impl Replay {
         Ok(())
     }
 
-    /// Applies a command. `target` counts what is skipped.
-    pub(super) fn run(&mut self, args: Args<'_>, target: &mut dyn Sink) -> Result<(), String> {
-        if is_repeated_message(args) {
-            return Ok(());
-        }
-        let name = args.get(0).escape_ascii();
-        if find(args.get(0)).is_none() {
-            target.skip(format!("Velodrome does not support the command {name}"));
+    /// Applies a command.
+    pub(super) fn run(&mut self, args: Args<'_>) -> Result<(), String> {
+        if has_no_effect(args) {
             return Ok(());
         }
         let exact = as_client_request(args);
         let args = exact.as_ref().map_or(args, ArgumentBuffer::all);
+        let name = args.get(0).escape_ascii();
+        if find(args.get(0)).is_none() {
+            let key = args.iter().nth(1).unwrap_or_default();
+            self.skip(format!("Velodrome does not support the command {name}"), key);
+            return Ok(());
+        }
         match Command::decode(args).map_err(|error| error.to_string())? {
             Command::Select { db } => self.database = database(db)?,
             Command::SwapDb { dbs: [one, other] } => {
@@ -126,6 +125,10 @@ impl Replay {
             },
         }
         Ok(())
+    }
+
+    fn skip(&mut self, reason: String, key: &[u8]) {
+        self.skipped.add(reason, shown_key(self.database.into(), key));
     }
 
     /// Runs a data command and returns its reply; `None` for any other command.
@@ -173,8 +176,11 @@ impl Replay {
 
     /// Copies the next keys of the result to `target`. Returns whether more remain.
     pub(super) fn copy_page(&mut self, target: &mut dyn Sink) -> Result<bool, Failure> {
-        std::mem::take(&mut self.libraries).values().try_for_each(|text| target.library(text))?;
-        let ((database, cursor), mut names) = (self.cursor, Vec::new());
+        if self.cursor.is_none() {
+            target.skipped().extend(&self.skipped);
+            self.libraries.values().try_for_each(|text| target.library(text))?;
+        }
+        let ((database, cursor), mut names) = (self.cursor.unwrap_or((0, Cursor(0))), Vec::new());
         let next = self.engine.scan(database, cursor, PAGE_KEYS, NOW_MS, &mut |name, _, _| {
             if self.pattern.as_ref().is_none_or(|it| glob::matches(it.as_bytes(), name)) {
                 names.push(name.to_vec());
@@ -192,11 +198,17 @@ impl Replay {
             let expires_at_ms = expiry
                 .as_count()
                 .map(|ms| if ms < RELATIVE_BELOW_MS { ms + wall_ms() } else { ms });
-            let record = RdbRecord::Key { name, expires_at_ms, kind, object: Some(object) };
+            let record = RdbRecord::Key { name, expires_at_ms, value: Ok((kind, object.into())) };
             RecordLoader::default().load(&record, target)?;
         }
-        self.cursor = next.map_or((database + 1, Cursor(0)), |next| (database, next));
-        Ok(usize::from(self.cursor.0) < DATABASES_MAX)
+        let next = next.map_or((database + 1, Cursor(0)), |next| (database, next));
+        self.cursor = Some(next);
+        Ok(usize::from(next.0) < DATABASES_MAX)
+    }
+
+    /// The next page is the first again.
+    pub(super) fn rewind(&mut self) {
+        self.cursor = None;
     }
 }
 

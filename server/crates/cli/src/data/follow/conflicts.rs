@@ -34,6 +34,13 @@ impl Conflicts {
         }
     }
 
+    /// Adds those of a follower that has other keys.
+    pub(super) fn merge(&mut self, other: Self) {
+        self.keys.extend(other.keys);
+        self.examples.extend(other.examples);
+        self.examples.truncate(EXAMPLES_MAX);
+    }
+
     /// Fails if there has been any.
     pub(super) fn check(&self) -> Result<(), Failure> {
         let keys = match self.keys.len() {

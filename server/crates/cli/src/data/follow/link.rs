@@ -6,16 +6,21 @@
 //! ```
 
 use std::io::{self, ErrorKind, Read, Write};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use velodrome_protocol::resp::{ReplyParser, Value, encode_command};
 
 use crate::connection::{Connection, RequestError, Stream};
-use crate::data::redis::source_error;
+use crate::data::hold::WITHOUT_FOLLOWING;
+use crate::data::server::source_error;
 use crate::{Failure, usage_error};
 
 /// Interval between REPLCONF ACKs. After a diskless transfer, Redis sends no writes until it gets one.
 const ACK_INTERVAL: Duration = Duration::from_millis(200);
+/// Redis drops a replica that is silent for its `repl-timeout`, as one that is loading the snapshot would be.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(300);
 /// How long the follower collects writes for a batch, and so how long a read may block. At 200 transactions a second,
 /// a cluster would stop spreading its primaries.
 pub(super) const BATCH_INTERVAL: Duration = Duration::from_millis(10);
@@ -29,12 +34,13 @@ pub(super) type Command = Vec<Vec<u8>>;
 /// A place in the source's replication stream.
 #[derive(Clone)]
 pub(super) struct Position {
-    id: String,
+    pub(super) id: String,
     pub(super) offset: u64,
 }
 
 pub(super) struct Link {
-    stream: Box<dyn Stream>,
+    wire: Arc<Mutex<Wire>>,
+    pub(super) opened: Instant,
     /// The bytes before `at` have been consumed.
     received: Vec<u8>,
     at: usize,
@@ -50,6 +56,12 @@ pub(super) struct Link {
     pub(super) is_lost: bool,
 }
 
+/// The stream, which a thread keeps alive while the follower waits for the node.
+struct Wire {
+    stream: Box<dyn Stream>,
+    last_sent: Instant,
+}
+
 enum SnapshotEnd {
     After(usize),
     /// A diskless transfer. The source sends nothing after the mark until it gets an acknowledgement.
@@ -62,9 +74,9 @@ impl Link {
         mut connection: Connection,
         from: Option<&Position>,
     ) -> Result<Self, Failure> {
-        // Valkey sends hashes with expiring fields only to a replica of version 9. Redis rejects that option.
+        // Valkey sends a snapshot only to a replica whose version knows all its types. Redis rejects that option.
         for options in
-            [&["REPLCONF", "capa", "eof", "capa", "psync2"][..], &["REPLCONF", "version", "9.0.0"]]
+            [&["REPLCONF", "capa", "eof", "capa", "psync2"][..], &["REPLCONF", "version", "9.2.0"]]
         {
             match connection.call(options) {
                 Err(RequestError::Rejected(text)) if !text.starts_with("NOAUTH") => {}
@@ -74,7 +86,8 @@ impl Link {
         connection.set_read_timeout(BATCH_INTERVAL).map_err(source_error)?;
         let (stream, received) = connection.into_parts();
         let mut link = Self {
-            stream,
+            wire: Arc::new(Mutex::new(Wire { stream, last_sent: Instant::now() })),
+            opened: Instant::now(),
             received,
             at: 0,
             last_received: Instant::now(),
@@ -96,10 +109,17 @@ impl Link {
             }
             _ => {
                 return Err(usage_error(format!(
-                    "the source rejected PSYNC ({reply}): import without --follow"
+                    "--follow needs PSYNC, which the source has rejected ({}). {WITHOUT_FOLLOWING}",
+                    reply.escape_debug()
                 )));
             }
         }
+        let wire = Arc::downgrade(&link.wire);
+        thread::spawn(move || {
+            while wire.upgrade().map(|it| lock(&it).keep_alive()).is_some() {
+                thread::sleep(KEEPALIVE_INTERVAL);
+            }
+        });
         Ok(link)
     }
 
@@ -157,7 +177,12 @@ impl Link {
     pub(super) fn receive(&mut self) {
         self.received.drain(..std::mem::take(&mut self.at));
         let mut chunk = [0; READ_BYTES];
-        match self.stream.read(&mut chunk) {
+        let mut wire = lock(&self.wire);
+        // The other thread may never get the lock between two reads.
+        if self.snapshot_end.is_some() {
+            wire.keep_alive();
+        }
+        match wire.stream.read(&mut chunk) {
             Ok(len @ 1..) => {
                 self.received.extend_from_slice(&chunk[..len]);
                 self.last_received = Instant::now();
@@ -190,8 +215,26 @@ impl Link {
     fn send(&mut self, args: &[&str]) {
         let (mut request, args) = (Vec::new(), args.iter().map(|word| word.as_bytes()));
         encode_command(&mut request, &args.collect::<Vec<_>>());
-        self.is_lost |= self.stream.write_all(&request).and_then(|()| self.stream.flush()).is_err();
+        self.is_lost |= lock(&self.wire).send(&request).is_err();
     }
+}
+
+impl Wire {
+    fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.last_sent = Instant::now();
+        self.stream.write_all(bytes).and_then(|()| self.stream.flush())
+    }
+
+    /// Sends an empty line, which acknowledges nothing. The next read notices a lost link.
+    fn keep_alive(&mut self) {
+        if self.last_sent.elapsed() >= KEEPALIVE_INTERVAL {
+            let _ = self.send(b"\n");
+        }
+    }
+}
+
+fn lock(wire: &Mutex<Wire>) -> MutexGuard<'_, Wire> {
+    wire.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Reads the snapshot.

@@ -4,8 +4,9 @@ use velodrome_protocol::resp::{Value, encode_command};
 
 use crate::Failure;
 use crate::connection::{Connection, RequestError, TlsOptions, info_field, strings_of, text_of};
-use crate::data::redis::{connect, source_error};
-use crate::data::server::Url;
+use crate::data::hold::is_held;
+use crate::data::server::{connect, source_error};
+use crate::data::topology::Primary;
 
 /// A database and the name of a key in it.
 pub(super) type Key = (u64, Vec<u8>);
@@ -24,18 +25,20 @@ pub(super) struct KeyCopy {
 }
 
 pub(super) struct Source<'a> {
-    url: &'a Url,
+    primary: &'a Primary,
     tls: &'a TlsOptions,
     connection: Option<Connection>,
 }
 
 impl<'a> Source<'a> {
-    pub(super) fn new(url: &'a Url, tls: &'a TlsOptions) -> Self {
-        Self { url, tls, connection: None }
+    pub(super) fn new(primary: &'a Primary, tls: &'a TlsOptions) -> Self {
+        Self { primary, tls, connection: None }
     }
 
-    pub(super) fn connect(&self) -> Result<Connection, Failure> {
-        connect(self.url, self.tls)
+    /// Opens a connection for a link. A Sentinel may name another server now, so its own is opened again too.
+    pub(super) fn connect(&mut self) -> Result<Connection, Failure> {
+        self.connection = None;
+        connect(&self.primary.url, self.tls)
     }
 
     /// A replica would go on with the writes of its primary, although it is held.
@@ -44,6 +47,17 @@ impl<'a> Source<'a> {
         match info_field(&info, "role") {
             Some("master") => Ok(()),
             _ => Err("the source is a replica: --cutover needs the address of its primary".into()),
+        }
+    }
+
+    /// Fails unless the current primary is held, and is the one whose stream has this replication ID.
+    pub(super) fn require_held(&mut self, id: &str) -> Result<(), Failure> {
+        self.connection = None;
+        self.require_primary()?;
+        let info = self.ask(|connection| connection.call(&["INFO", "replication"]))?;
+        match info_field(&info, "master_replid") == Some(id) && self.ask(is_held)? {
+            true => Ok(()),
+            false => Err("the source has failed over or restarted during the cutover".into()),
         }
     }
 
@@ -56,28 +70,43 @@ impl<'a> Source<'a> {
         })
     }
 
-    /// Reads the keys and the replication offset in one transaction.
-    pub(super) fn copy(&mut self, keys: &[Key]) -> Result<Copies, Failure> {
+    /// Reads the keys, each in one transaction with the replication offset. The offsets ascend, and even without
+    /// keys there is one.
+    pub(super) fn copy(&mut self, keys: &[Key]) -> Result<Vec<Copies>, Failure> {
+        // In a cluster, the keys of a transaction must share their slot.
+        let is_in_cluster = self.primary.is_in_cluster();
+        let group_of = |key: &Key| is_in_cluster.then(|| (key.0, velodrome_ring::slot(&key.1)));
+        let mut keys = keys.to_vec();
+        keys.sort_by_cached_key(group_of);
+        let mut groups: Vec<&[Key]> = keys.chunk_by(|a, b| group_of(a) == group_of(b)).collect();
+        if groups.is_empty() {
+            groups.push(&[]);
+        }
         let mut requests = Vec::new();
         let mut add = |args: &[&[u8]]| encode_command(&mut requests, args);
-        add(&[b"MULTI"]);
-        for (database, name) in keys {
-            add(&[b"SELECT", database.to_string().as_bytes()]);
-            add(&[b"DUMP", name]);
-            add(&[b"PTTL", name]);
+        for keys in &groups {
+            add(&[b"MULTI"]);
+            for (database, name) in *keys {
+                add(&[b"SELECT", database.to_string().as_bytes()]);
+                add(&[b"DUMP", name]);
+                add(&[b"PTTL", name]);
+            }
+            add(&[b"TIME"]);
+            add(&[b"INFO", b"replication"]);
+            add(&[b"EXEC"]);
         }
-        add(&[b"TIME"]);
-        add(&[b"INFO", b"replication"]);
-        add(&[b"EXEC"]);
         self.ask(|connection| {
             connection.send(&requests)?;
-            (0..3 * keys.len() + 3).try_for_each(|_| connection.receive(|_| Some(())))?;
-            connection.receive(|replies| parse_copies(keys, replies.items()))
+            let receive = |keys: &&[Key]| {
+                (0..3 * keys.len() + 3).try_for_each(|_| connection.receive(|_| Some(())))?;
+                connection.receive(|replies| parse_copies(keys, replies.items()))
+            };
+            groups.iter().map(receive).collect()
         })
     }
 
     /// Reconnects once if necessary, because the source may close idle connections.
-    fn ask<T>(
+    pub(super) fn ask<T>(
         &mut self,
         request: impl Fn(&mut Connection) -> Result<T, RequestError>,
     ) -> Result<T, Failure> {

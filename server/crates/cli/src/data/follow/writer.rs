@@ -148,12 +148,16 @@ impl<'a> Writer<'a> {
             let until_ms = Some(wall_ms() + TEMPORARY_TTL.as_millis() as u64);
             target.write_uncounted(|it| it.object(&temporary, (item.kind, &item.object), until_ms))
         };
-        // A node closes the connection at a value beyond its limit, which this user may be unable to read.
         let staged = (0..STAGING_ATTEMPTS_MAX).find_map(|_| self.on_target(stage).transpose());
         let is_staged = staged.ok_or_else(|| {
-            let key = shown_key(database, &name);
+            // A node closes the connection at a value beyond its limit, which this user may be unable to read.
+            let advice = match self.target.value_len_max {
+                usize::MAX => "see its log, and check --value-len-max",
+                _ => "see its log, and try again under less load",
+            };
             format!(
-                "the node keeps closing the connection at the value of {key}: raise --value-len-max"
+                "the node keeps failing while it receives {}: {advice}",
+                shown_key(database, &name)
             )
         })??;
         if is_staged {

@@ -1,43 +1,53 @@
 //! Which keys of the nodes have changed. A point-in-time export reports each key that is written after its
 //! beginning, so a chain of overlapping ones misses none.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use hashbrown::HashSet;
 
 use crate::Failure;
 use crate::connection::{Connection, NOPERM_PREFIX, RequestError};
 use crate::data::export::ABORTED;
-use crate::data::point_in_time::PointInTime;
+use crate::data::point_in_time::{Change, PointInTime};
 
-/// The names of keys, by database.
-pub(super) type Keys = BTreeMap<u64, HashSet<Vec<u8>>>;
+#[derive(Default)]
+pub(super) struct Changed {
+    /// The names of keys, by database.
+    pub(super) keys: BTreeMap<u64, HashSet<Vec<u8>>>,
+    /// The databases that were flushed or swapped.
+    pub(super) databases: BTreeSet<u64>,
+}
 
 pub(super) struct Changes {
     export: PointInTime,
-    keys: Keys,
+    changed: Changed,
 }
 
 impl Changes {
     pub(super) fn begin(node: &mut Connection) -> Result<Self, Failure> {
-        Ok(Self { export: PointInTime::begin(node).map_err(aborted)?, keys: Keys::new() })
+        Ok(Self { export: PointInTime::begin(node).map_err(aborted)?, changed: Changed::default() })
     }
 
     /// Empties the nodes' queues, which hold only so much. Fails with [`ABORTED`] if changes have been missed.
     pub(super) fn poll(&mut self, node: &mut Connection) -> Result<(), Failure> {
-        let fetched = self.export.fetch_changes(node, |database, name, _| {
-            self.keys.entry(database).or_default().insert(name.to_vec());
+        let fetched = self.export.fetch_changes(node, |change| {
+            match change {
+                Change::Key { database, name, .. } => {
+                    self.changed.keys.entry(database).or_default().insert(name.to_vec())
+                }
+                Change::Database(database) => self.changed.databases.insert(database),
+            };
             Some(())
         });
         fetched.map_err(aborted)
     }
 
-    /// The keys that have changed since the last call.
-    pub(super) fn take(&mut self, node: &mut Connection) -> Result<Keys, Failure> {
+    /// What has changed since the last call.
+    pub(super) fn take(&mut self, node: &mut Connection) -> Result<Changed, Failure> {
         let mut earlier = std::mem::replace(self, Self::begin(node)?);
         earlier.poll(node)?;
         earlier.export.release(node);
-        Ok(earlier.keys)
+        Ok(earlier.changed)
     }
 
     pub(super) fn end(self, node: &mut Connection) {

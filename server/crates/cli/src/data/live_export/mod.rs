@@ -2,27 +2,31 @@
 //! After a round in which the nodes took no write, both sides are equal.
 
 mod changes;
+mod large_keys;
+mod list;
 mod target;
 
-use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use velodrome_commands::file::Dialect;
 use velodrome_monitoring::names::printable;
 
-use self::changes::Changes;
+use self::changes::{Changed, Changes};
+use self::large_keys::LargeKeys;
+use self::list::CopiedList;
 use self::target::{Target, has_command, target_error};
-use super::cutover::{Ending, LAG_MAX};
+use super::cutover::{Ending, Holdable};
 use super::export::{ABORTED, Export, require_whole_keyspace};
 use super::failover::retrying;
+use super::hold::{Server, Servers};
 use super::incompatible::Incompatible;
 use super::indexes::{Index, IndexTally};
-use super::items::{ItemReader, NamedItem};
+use super::items::ItemReader;
 use super::keyspace::{key_counts, libraries, library_name, scan};
 use super::progress::Progress;
 use super::server::Url;
-use crate::connection::Connection;
+use crate::connection::{Connection, NodeOptions};
 use crate::table::number;
 use crate::{Failure, usage_error};
 
@@ -32,8 +36,12 @@ const ROUND_INTERVAL: Duration = Duration::from_millis(100);
 const HOLD_SPREAD: Duration = Duration::from_millis(200);
 /// Rounds with changes after the signal to stop.
 const LAST_ROUNDS_MAX: usize = 100;
-/// Full copies in a row that a flush or a failover may interrupt.
+/// Rounds in a row that skip their pause, so that the target catches up for a cutover.
+const HURRIED_ROUNDS_MAX: usize = 4;
+/// Full copies in a row that a failover may interrupt.
 const COPIES_MAX: usize = 5;
+const INTERRUPTED: &str = "interrupted: the source is unchanged and accepts writes. The target may have only some of \
+    its keys: run this command again with --replace";
 
 struct Exporter<'a> {
     options: &'a Export,
@@ -43,8 +51,20 @@ struct Exporter<'a> {
     incompatible: Incompatible,
     /// The function libraries that the target has got.
     libraries: Vec<Vec<u8>>,
+    large_keys: LargeKeys,
     ending: Ending,
     interrupted_copies: usize,
+}
+
+/// What a round has found.
+#[derive(Default)]
+struct Round {
+    /// Keys and whole databases.
+    changes: usize,
+    /// The time that their copies have taken.
+    duration: Duration,
+    /// How long to wait before the next.
+    pause: Duration,
 }
 
 pub(super) fn execute(url: &Url, options: &Export) -> Result<String, Failure> {
@@ -58,9 +78,9 @@ pub(super) fn execute(url: &Url, options: &Export) -> Result<String, Failure> {
     } else if !options.replace {
         target.require_empty()?;
     }
-    let source = options.node.clone();
     let mut exporter = Exporter {
-        ending: Ending::new(&options.cutover, Arc::new(move || source.open()))?,
+        ending: Ending::new(&options.cutover, options.node.clone(), options.follow, INTERRUPTED)?,
+        large_keys: LargeKeys::default(),
         incompatible: Incompatible::new(target.dialect, true),
         items: ItemReader::new(),
         libraries: Vec::new(),
@@ -70,6 +90,7 @@ pub(super) fn execute(url: &Url, options: &Export) -> Result<String, Failure> {
         target,
     };
     exporter.survey()?;
+    exporter.target.open_replicas(url, &options.node.trust)?;
     if options.replace {
         // Redis 6 has no functions. Where an old library stays and conflicts, FUNCTION LOAD reports that.
         let _ = exporter.target.call(&["FUNCTION", "FLUSH"]);
@@ -78,6 +99,7 @@ pub(super) fn execute(url: &Url, options: &Export) -> Result<String, Failure> {
     let summary = loop {
         if must_flush {
             exporter.target.call(&["FLUSHALL", "ASYNC"])?;
+            exporter.large_keys = LargeKeys::default();
         }
         let mut changes = Changes::begin(&mut exporter.node)?;
         let copied = exporter.copy(&mut changes);
@@ -96,6 +118,18 @@ pub(super) fn execute(url: &Url, options: &Export) -> Result<String, Failure> {
     Ok(summary + &exporter.ending.succeed())
 }
 
+/// The setting of a hold is cluster-wide, so one node stands for all.
+impl Holdable for NodeOptions {
+    fn primaries(&self) -> Result<Vec<Server>, Failure> {
+        let node = self.clone();
+        Ok(vec![Server::new(self.address()?, move || node.open())])
+    }
+
+    fn servers(&self) -> Result<Servers, Failure> {
+        Ok(Servers { primaries: self.primaries()?, ..Servers::default() })
+    }
+}
+
 impl Exporter<'_> {
     /// Before anything is written, names what the target cannot hold.
     fn survey(&mut self) -> Result<(), Failure> {
@@ -111,13 +145,17 @@ impl Exporter<'_> {
         self.admitted_libraries()?;
         self.admitted_indexes()?;
         if !self.target.holds_every_value() {
-            self.for_all_keys(|it, database, items| {
-                for (name, item) in items {
-                    let Some(item) = item else { continue };
-                    it.target.admit(database, name, item, &mut it.incompatible);
-                }
-                Ok(())
-            })?;
+            for (database, _) in counts {
+                self.scan(database, |it, mut names| {
+                    while !names.is_empty() {
+                        for (name, item) in it.items.read_some(&mut it.node, &mut names)? {
+                            let Some(item) = item else { continue };
+                            it.target.admit(database, &name, &item, &mut it.incompatible);
+                        }
+                    }
+                    Ok(())
+                })?;
+            }
         }
         self.check_incompatible()?;
         eprint!("{}", self.incompatible.warning());
@@ -181,13 +219,16 @@ impl Exporter<'_> {
         self.copy_definitions()?;
         let counts = retrying(|| key_counts(&mut self.node))?;
         let (mut progress, mut keys) = (Progress::new(counts.iter().map(|it| it.1).sum()), 0);
-        self.for_all_keys(|it, database, items| {
-            keys += items.iter().filter(|(_, item)| item.is_some()).count() as u64;
-            progress.report_if_due(keys);
-            it.target.write(database, items, &mut it.incompatible)?;
-            changes.poll(&mut it.node)
-        })?;
-        self.copy_changes(changes)?;
+        for (database, _) in counts {
+            self.scan(database, |it, names| {
+                keys += it.copy_keys(database, names, changes)?.0;
+                progress.report_if_due(keys);
+                Ok(())
+            })?;
+        }
+        if !self.options.follow {
+            self.copy_changes(changes)?;
+        }
         let seconds = progress.started.elapsed().as_secs_f64();
         let summary = format!("{} keys copied in {seconds:.1} s.\n", number(keys));
         if !self.options.follow {
@@ -195,61 +236,123 @@ impl Exporter<'_> {
         }
         eprintln!("{summary}{}", self.ending.advice());
         self.interrupted_copies = 0;
-        while !self.ending.is_due() {
-            let began = Instant::now();
-            self.copy_changes(changes)?;
-            if began.elapsed() < LAG_MAX {
-                self.ending.caught_up()?;
-            }
-            sleep(ROUND_INTERVAL.saturating_sub(began.elapsed()));
-        }
+        self.follow(changes)?;
         self.finish(changes).map(|()| "The target has every write so far.\n".into())
     }
 
+    fn follow(&mut self, changes: &mut Changes) -> Result<(), Failure> {
+        let mut hurried_rounds = 0;
+        while !self.ending.is_due() {
+            let began = Instant::now();
+            let round = self.copy_changes(changes)?;
+            // A busy key has been serialised again by then. That must not be left to fetch while the source is held.
+            sleep(ROUND_INTERVAL.saturating_sub(round.duration));
+            changes.poll(&mut self.node)?;
+            // The round's reads may have waited for that.
+            let postponed = self.large_keys.postponed();
+            self.ending.approach(round.duration.saturating_sub(postponed), postponed)?;
+            while !self.ending.is_due() {
+                if self.ending.awaits_target()? && hurried_rounds < HURRIED_ROUNDS_MAX {
+                    hurried_rounds += 1;
+                    break;
+                }
+                for (database, name) in self.large_keys.due() {
+                    self.copy_keys(database, vec![name], changes)?;
+                }
+                if began.elapsed() >= round.pause {
+                    hurried_rounds = 0;
+                    break;
+                }
+                sleep(ROUND_INTERVAL);
+                changes.poll(&mut self.node)?;
+            }
+        }
+        Ok(())
+    }
+
     fn finish(&mut self, changes: &mut Changes) -> Result<(), Failure> {
-        self.copy_changes(changes)?;
         sleep(HOLD_SPREAD.saturating_sub(self.ending.held_for().unwrap_or(HOLD_SPREAD)));
         for _ in 0..LAST_ROUNDS_MAX {
-            if self.copy_changes(changes)? == 0 {
+            let (round, large) = (self.copy_changes(changes)?, self.large_keys.take_changed());
+            if round.changes == 0 && large.is_empty() {
                 return self.copy_definitions().and_then(|()| self.check_incompatible());
+            }
+            for key in large {
+                self.node.select(key.0)?;
+                self.target.connection.select(key.0).map_err(target_error)?;
+                let update = |list: &mut CopiedList| {
+                    list.update(&key.1, &mut self.node, &mut self.target.connection)
+                };
+                if !self.large_keys.list_mut(&key).map_or(Ok(false), update)? {
+                    self.copy_keys(key.0, vec![key.1], changes)?;
+                }
             }
         }
         Err("the nodes are still being written, and some keys may differ: stop their clients first"
             .into())
     }
 
-    /// Runs a round, and returns the number of its keys.
-    fn copy_changes(&mut self, changes: &mut Changes) -> Result<usize, Failure> {
-        let mut count = 0;
-        for (database, names) in changes.take(&mut self.node)? {
-            count += names.len();
-            self.node.select(database)?;
+    /// Runs a round: copies what has changed, except large keys.
+    fn copy_changes(&mut self, changes: &mut Changes) -> Result<Round, Failure> {
+        let Changed { mut keys, databases } = changes.take(&mut self.node)?;
+        let mut round = Round { changes: databases.len(), ..Round::default() };
+        for database in databases {
+            keys.remove(&database);
+            self.large_keys.forget(database);
+            self.target.connection.select(database).map_err(target_error)?;
+            self.target.call(&["FLUSHDB", "ASYNC"])?;
+            self.scan(database, |it, names| {
+                round.duration += it.copy_keys(database, names, changes)?.1;
+                Ok(())
+            })?;
+        }
+        for (database, names) in keys {
+            round.changes += names.len();
             let mut names = Vec::from_iter(names);
-            while !names.is_empty() {
-                let items = self.items.read_some(&mut self.node, &mut names)?;
-                self.target.write(database, &items, &mut self.incompatible)?;
-                changes.poll(&mut self.node)?;
-            }
+            round.pause = round.pause.max(self.large_keys.postpone(database, &mut names));
+            round.duration += self.copy_keys(database, names, changes)?.1;
         }
         self.check_incompatible()?;
-        self.target.check_evictions().map(|()| count)
+        self.target.check_evictions().map(|()| round)
     }
 
-    fn for_all_keys(
+    /// Returns how many of the keys exist, and the time for reading and writing them.
+    fn copy_keys(
         &mut self,
-        mut visit: impl FnMut(&mut Self, u64, &[NamedItem]) -> Result<(), Failure>,
-    ) -> Result<(), Failure> {
-        for (database, _) in retrying(|| key_counts(&mut self.node))? {
-            self.node.select(database)?;
-            let mut cursor = Some("0".to_owned());
-            while let Some(from) = cursor {
-                let (next, mut names) = retrying(|| scan(&mut self.node, &from, "*"))?;
-                while !names.is_empty() {
-                    let items = self.items.read_some(&mut self.node, &mut names)?;
-                    visit(self, database, &items)?;
-                }
-                cursor = (next != "0").then_some(next);
+        database: u64,
+        mut names: Vec<Vec<u8>>,
+        changes: &mut Changes,
+    ) -> Result<(u64, Duration), Failure> {
+        self.node.select(database)?;
+        let (mut count, mut duration) = (0, Duration::ZERO);
+        while !names.is_empty() {
+            let began = Instant::now();
+            let items = self.items.read_some(&mut self.node, &mut names)?;
+            let read = began.elapsed();
+            self.target.write(database, &items, &mut self.incompatible)?;
+            let both = began.elapsed();
+            if self.options.follow {
+                self.large_keys.record(database, &items, [read, both.saturating_sub(read)]);
             }
+            count += items.iter().filter(|(_, item)| item.is_some()).count() as u64;
+            duration += both;
+            changes.poll(&mut self.node)?;
+        }
+        Ok((count, duration))
+    }
+
+    /// Passes the names in a database to `visit`, page by page.
+    fn scan(
+        &mut self,
+        database: u64,
+        mut visit: impl FnMut(&mut Self, Vec<Vec<u8>>) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        self.node.select(database)?;
+        let mut cursor = Some("0".to_owned());
+        while let Some(from) = cursor {
+            let (next, names) = retrying(|| scan(&mut self.node, &from, "*"))?;
+            visit(self, names)?;
+            cursor = (next != "0").then_some(next);
         }
         Ok(())
     }

@@ -5,11 +5,13 @@ use velodrome_commands::module_types;
 use velodrome_protocol::resp::{Value, encode_command};
 
 use crate::connection::{Connection, RequestError, TlsOptions, info_field, text_of};
+use crate::data::hold::{Servers, release_replicas};
 use crate::data::incompatible::Incompatible;
 use crate::data::items::{Item, NamedItem, UNREADABLE_PAYLOAD};
 use crate::data::keyspace::shown_key;
 use crate::data::redis::databases;
-use crate::data::server::{Url, connect};
+use crate::data::replicas;
+use crate::data::server::{Url, locate};
 use crate::table::number;
 use crate::{Failure, usage_error};
 
@@ -24,7 +26,7 @@ pub(super) struct Target {
 
 impl Target {
     pub(super) fn open(url: &Url, tls: &TlsOptions) -> Result<Self, Failure> {
-        let mut connection = connect(url, tls, target_error)?;
+        let mut connection = locate(url, tls, target_error)?.connection;
         let info = connection.call(&["INFO"]).map_err(target_error)?;
         if info_field(&info, "cluster_enabled") == Some("1") {
             return Err(usage_error(
@@ -57,6 +59,15 @@ impl Target {
                     .into())
             }
         }
+    }
+
+    /// Ends the hold that an earlier cutover has left on its replicas.
+    pub(super) fn open_replicas(&mut self, url: &Url, tls: &TlsOptions) -> Result<(), Failure> {
+        release_replicas(&mut self.connection, || {
+            let mut servers = Servers::default();
+            replicas::find(locate(url, tls, target_error)?, tls, &mut servers)?;
+            Ok(servers.replicas)
+        })
     }
 
     pub(super) fn call(&mut self, args: &[impl AsRef<[u8]>]) -> Result<(), Failure> {
