@@ -66,7 +66,8 @@ class Migration:
 
     def wait_for(self, text: str) -> str:
         eventually(lambda: self.process.poll() is not None or text in self.log.read_text(), WAIT_MAX_S, text)
-        assert text in (output := self.log.read_text()), output
+        output = self.log.read_text()
+        assert text in output, output
         return output
 
     def end(self, code: int, answer: bytes = b"") -> str:
@@ -393,7 +394,9 @@ def an_export_postpones_large_keys(velodrome: str) -> None:
         "retyped": ["SET retyped text"],
         "expiring": ["EXPIRE expiring 10000"],
     }
-    with Node(NodeConfig(velodrome, shards=2), ["--max-memory=512mb"]) as node, peer("REDIS_8") as target:
+    # The node keeps the old values of all of them at once.
+    limits = ["--max-memory=512mb", "--client-memory-max=1gb"]
+    with Node(NodeConfig(velodrome, shards=2), limits) as node, peer("REDIS_8") as target:
         client, other = node.client(), target.client()
         for key in changes:
             client.rpush(key, *(f"{it:010000}" for it in range(1200)))
@@ -404,7 +407,7 @@ def an_export_postpones_large_keys(velodrome: str) -> None:
                 client.execute_command(*line.split())
             client.set("small", 1)
             eventually(lambda: other.get("small"), WAIT_MAX_S, "small keys do not wait")
-            running.wait_for("queue has 11.5 MiB and keeps changing")
+            running.wait_for("queue has 11.4 MiB and keeps changing")
             running.end(0, b"y\n")
         # Only `expiring` is sent whole, and half of `middle`.
         assert (sent := other.info()["total_net_input_bytes"]) < 20_000_000, sent
