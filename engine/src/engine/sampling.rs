@@ -22,7 +22,7 @@ impl<E: Effects> Engine<E> {
 
     /// Whether `maintain` must be called within a second, for the idle time of the next access.
     pub fn needs_clock(&self) -> bool {
-        self.policy.lru.is_tick_open()
+        self.policy.is_tick_open()
     }
 
     /// The key's logarithmic LFU counter, as for `OBJECT FREQ`. Does not count as an access.

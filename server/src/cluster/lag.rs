@@ -143,7 +143,10 @@ mod tests {
             });
             let latest = Version::new(1, 100);
             let progress = LogProgress { latest, unconfirmed, replicas: replicas.collect() };
-            meter.sample(Moment { ms: second * 1000, offset: 0 }, [(0, progress)].into_iter());
+            meter.sample(
+                Moment { ms: second * 1000, offset: 0 },
+                [(LogId::SHARED, progress)].into_iter(),
+            );
             (meter.entries(), meter.age_ms())
         };
         let delays: Vec<_> = (1..).zip([0, 0, 3, 3, 0]).map(sample).collect();

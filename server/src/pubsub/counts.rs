@@ -4,7 +4,7 @@
 //! only to the nodes that have some. Shard 0 of each node sends the changes of its node's counts to
 //! shard 0 of the others, and a `SUBSCRIBE` is confirmed once they have them.
 //!
-//! That wait ends after [`BARRIER_MS_MAX`] even if a node is silent. So a publisher leaves out a node
+//! That wait ends after [`ECHO_MS_MAX`] even if a node is silent. So a publisher leaves out a node
 //! only under a lease: it has asked less than [`LEASE_MS`] ago, and the answer has shown its counts
 //! to be current. A slow network shortens the lease, but cannot break it.
 
@@ -16,12 +16,12 @@ use velodrome_protocol::command::Topic;
 use velodrome_protocol::glob;
 use velodrome_ring::replication::Member;
 
-use crate::limits::BARRIER_MS_MAX;
+use crate::limits::ECHO_MS_MAX;
 use crate::tracking::SharedBytes;
 
 pub(crate) const LEASE_MS: u64 = 100;
 // The margin is for the age of a shard's clock, which is read once a turn.
-const _: () = assert!(2 * LEASE_MS <= BARRIER_MS_MAX);
+const _: () = assert!(2 * LEASE_MS <= ECHO_MS_MAX);
 
 /// A name that one client has subscribed to or unsubscribed from.
 #[derive(Clone, Debug)]

@@ -19,7 +19,7 @@ use velodrome_metrics::slow_log::{Excerpt, Measured, SlowCommand};
 use velodrome_protocol::command::{
     Command, CommandLog, Route, ScriptRef, Spec, find_full, flags, traits,
 };
-use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoded};
+use velodrome_protocol::resp::{Args, ArgumentBuffer};
 use velodrome_transactions::{Reply, Source};
 
 use crate::mail::batch::{Message, NO_SLOT, Request, makes_calls};

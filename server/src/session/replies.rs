@@ -88,7 +88,7 @@ impl ReplyQueue {
     }
 
     /// The shard that the last reply waits for: its own, or else that of the first.
-    pub(crate) fn awaited_shard(&self) -> Option<u16> {
+    pub(crate) fn awaited_shard(&self) -> Option<ShardId> {
         let from = |entry: &Entry| {
             if let Entry::Waiting { from, .. } = entry { Some(*from) } else { None }
         };

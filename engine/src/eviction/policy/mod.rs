@@ -266,6 +266,11 @@ impl PolicyState {
         if self.uses_clock { self.lru.idle_ms(access, now_ms) } else { 0 }
     }
 
+    /// Whether the next access would share the current tick of the LRU clock.
+    pub(crate) fn is_tick_open(&self) -> bool {
+        self.lru.is_tick_open()
+    }
+
     /// Passes the current time to the LFU decay clock and the LRU idle-time checkpoints.
     pub(crate) fn advance(&mut self, now_ms: u64) {
         self.lfu.advance(now_ms);
