@@ -90,9 +90,7 @@ class Executor:
                 replies = {first: self._bare(connection, port, first)}
             case Mode.PIPELINED:
                 connection.send([words for instance in chunk for words in instance.requests])
-                replies = {
-                    it: [NO_REPLY if "~" in r.marks else connection.read() for r in it.case.requests] for it in chunk
-                }
+                replies = {it: _read_replies(connection, port, it) for it in chunk}
             case Mode.MULTI:
                 replies = {first: _in_transaction(connection, first)}
             case Mode.SCRIPT:
@@ -116,6 +114,17 @@ class Executor:
         for request, words in zip(instance.case.requests, instance.requests, strict=True):
             keys = [instance.name(key) for key in request.keys]
             yield ("EVAL", script, len(keys), *keys, *words)
+
+
+def _read_replies(connection: Connection, port: int, instance: Instance) -> list[Reply]:
+    replies: list[Reply] = []
+    try:
+        for request in instance.case.requests:
+            replies.append(NO_REPLY if "~" in request.marks else connection.read())
+    except TimeoutError as error:
+        error.add_note(f"port {port} did not answer request {len(replies) + 1} of {instance.case}")
+        raise
+    return replies
 
 
 def _in_transaction(connection: Connection, instance: Instance) -> list[Reply]:
