@@ -20,7 +20,7 @@ PASSWORD = "correct horse"
 # These modules add no configuration-dependent coverage.
 FIRST_CONFIG_ONLY = {"benchmark", "celery_results", "cli", "compression", "frameworks", "imports", "ioredis", "migration"}
 FIRST_CONFIG_ONLY |= {"live_migration", "newer_commands"}
-FIRST_CONFIG_ONLY |= {"bloom", "dictionaries", "documents", "kept_databases", "recordings", "search"}
+FIRST_CONFIG_ONLY |= {"bloom", "dictionaries", "documents", "kept_databases", "newer_files", "recordings", "search"}
 FIRST_CONFIG_ONLY |= {"acl", "key_statistics", "memcached", "metadata"}
 OTHER_CONFIGS_WAIT_MAX_S = 600
 

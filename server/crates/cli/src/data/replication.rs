@@ -1,5 +1,6 @@
 //! Commands as a primary writes them to its replication stream and its append-only file.
 
+use velodrome_commands::file::with_checksum;
 use velodrome_protocol::command::{Command, NewId, StreamCommand};
 use velodrome_protocol::resp::{Args, ArgumentBuffer};
 
@@ -32,10 +33,10 @@ pub(super) fn as_client_request(args: Args<'_>) -> Option<ArgumentBuffer> {
     };
     // The BITOP whose result is a Roaring bitmap.
     if is(0, &["BITROAROP"]) {
-        let words: Vec<&[u8]> = std::iter::once(&b"BITOP"[..]).chain(args.iter().skip(1)).collect();
-        let mut request = ArgumentBuffer::default();
-        request.push(words.into_iter());
-        return Some(request);
+        return Some(with_argument(args, 0, b"BITOP"));
+    }
+    if is(0, &["RESTORE"]) && args.len() > 3 {
+        return with_checksum(args.get(3)).map(|payload| with_argument(args, 3, &payload));
     }
     if !is(0, &["XADD", "XTRIM"]) {
         return None;
@@ -66,6 +67,14 @@ pub(super) fn as_client_request(args: Args<'_>) -> Option<ArgumentBuffer> {
         request.push(kept.into_iter());
         request
     })
+}
+
+fn with_argument(args: Args<'_>, at: usize, argument: &[u8]) -> ArgumentBuffer {
+    let mut words: Vec<&[u8]> = args.iter().collect();
+    words[at] = argument;
+    let mut request = ArgumentBuffer::default();
+    request.push(words.into_iter());
+    request
 }
 
 #[cfg(test)]

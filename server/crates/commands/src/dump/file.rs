@@ -262,6 +262,13 @@ pub fn split_payload(payload: &[u8]) -> Option<(u8, &[u8])> {
     from.0.split_first().map(|(kind, object)| (*kind, object))
 }
 
+/// The same payload with a checksum, if it has zeros in its place. Redis replicates HIMPORT SET so.
+#[must_use]
+pub fn with_checksum(payload: &[u8]) -> Option<Vec<u8>> {
+    let rest = payload.strip_suffix(&[0_u8; 8])?;
+    Some([rest, &CHECKSUM.checksum(rest).to_le_bytes()[..]].concat())
+}
+
 /// The value in a DUMP payload of Redis or Valkey.
 ///
 /// # Errors
