@@ -6,7 +6,7 @@
 use velodrome_metrics::Metrics;
 use velodrome_metrics::command_times::TimingSample;
 use velodrome_metrics::delays::Cause;
-use velodrome_protocol::command::{Spec, flags};
+use velodrome_protocol::command::{Spec, flags, traits};
 use velodrome_protocol::resp::Args;
 
 use crate::durability::aof::Backpressure;
@@ -88,7 +88,7 @@ pub(super) fn note_stall(env: &Env, store: &Store, session: &mut Session) {
 
 /// Whether the client has asked a command to wait: for an element, or for replicas.
 fn waits_on_purpose(spec: &Spec, args: Args<'_>) -> bool {
-    matches!(spec.name, "wait" | "waitaof")
+    spec.has(traits::AWAITS_ACKNOWLEDGEMENTS)
         || spec.flags.contains(flags::BLOCKING)
             && spec.decode(args).is_ok_and(|command| command.block_ms().is_some())
 }
