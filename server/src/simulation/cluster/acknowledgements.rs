@@ -203,9 +203,13 @@ fn no_write_at_all_is_acknowledged_while_a_replica_hangs() {
 
         // A blocked client that cannot be served at its level is not in the way of others.
         let strict = connect(&mut sim, 0, level);
-        sim.send(strict, &with_keys(&sim, "BLPOP @A 0", 20));
+        let is_served =
+            |sim: &Sim| sim.cluster.groups.iter().all(|it| it.configuration.primary.is_some());
+        sim.run_until("the failover", is_served);
+        let key = with_keys(&sim, "@A", 20);
+        sim.send(strict, &format!("BLPOP {key} 0"));
         sim.advance_time(200);
-        sim.send(pusher, &with_keys(&sim, "RPUSH @A 1\nLLEN @A", 20));
+        sim.send(pusher, &format!("RPUSH {key} 1\nLLEN {key}"));
         assert_eq!(sim.replies(pusher), ":1 :1");
     }
 }

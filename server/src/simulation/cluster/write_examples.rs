@@ -9,7 +9,16 @@ use velodrome_protocol::command::{COMMANDS, Spec, flags};
 /// For commands whose cases in the matrix are large, or change nothing.
 const FURTHER_CASES: &str = "\
 RPOPLPUSH $list $list2
-EXISTS $string ; RM 0 COUNT 100000
+ZREMRANGEBYRANK $zset 0 1
+BF.MADD $new a b
+JSON.MSET $doc $.n 2 $new $ 1
+JSON.MERGE $doc $.n 2
+JSON.STRAPPEND $doc $.text '\"!\"'
+JSON.ARRAPPEND $doc $.list 4
+JSON.ARRINSERT $doc $.list 0 0
+JSON.ARRPOP $doc $.list
+JSON.ARRTRIM $doc $.list 0 0
+RM 0 MATCH $string COUNT 1000
 EXISTS $string ; FLUSHDB
 EXISTS $string ; FLUSHALL
 EXISTS $string ; SWAPDB 0 1
