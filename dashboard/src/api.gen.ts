@@ -1574,6 +1574,16 @@ export interface components {
             /** @description Oldest first. The last minute is still in progress. */
             minutes: components["schemas"]["Minute"][];
         };
+        /** @description One cause's part in the time of the requests that took longer than `--alert-p99-ms`. */
+        Delay: {
+            /** @description `queue`, `execution`, `disk`, `replicas`, `primary` or `pause`. */
+            cause: string;
+            /**
+             * Format: float
+             * @description Its fraction of that time, from 0 to 1.
+             */
+            share: number;
+        };
         Deleted: {
             /**
              * Format: int64
@@ -2042,7 +2052,7 @@ export interface components {
             ops: number;
             /**
              * @description The maximum of each metric over the minute. `hits` is taken from the second with the most
-             *     `misses`.
+             *     `misses`, and `delays` from that with the highest p99.
              */
             peak: components["schemas"]["Sample"];
             /**
@@ -2412,6 +2422,8 @@ export interface components {
             connections: number;
             /** @description Per-shard metrics. Empty in cluster totals. */
             cores: components["schemas"]["Cores"];
+            /** @description What the requests above `--alert-p99-ms` have spent their time on, the largest part first. */
+            delays?: components["schemas"]["Delay"][];
             /**
              * Format: int64
              * @description Error replies per second.

@@ -112,7 +112,8 @@ fn is_condition(option: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Arg, COMMANDS, Spec, flags};
+    use crate::command::{Arg, COMMANDS, Spec, find, flags};
+    use crate::resp::ArgumentBuffer;
 
     fn has_condition(arg: &Arg) -> bool {
         arg.token.is_some_and(|it| is_condition(it.as_bytes()))
@@ -128,5 +129,17 @@ mod tests {
         for spec in documented {
             assert!(!matches!(spec.order().condition, Condition::Never), "{}", spec.full_name);
         }
+    }
+
+    #[test]
+    fn json_writes_are_ordered_like_those_of_strings() {
+        let order_of = |name: &str| find(name.as_bytes()).expect("a command").order();
+        let is_conditional = |request: &str| {
+            let mut args = ArgumentBuffer::default();
+            args.push(request.split(' ').map(str::as_bytes));
+            order_of("json.set").is_conditional(args.all())
+        };
+        assert!(is_conditional("JSON.SET a $ 1 NX") && !is_conditional("JSON.SET a $ NX"));
+        assert!(order_of("json.del").is_signal() && order_of("json.forget").is_signal());
     }
 }

@@ -154,15 +154,9 @@ mod tests {
 
     #[test]
     fn signals_wait_for_writes_to_other_slots() {
-        for signal in [
-            "LPUSH bb 1",
-            "XADD bb * a 1",
-            "DEL bb",
-            "JSON.DEL bb",
-            "MOVE bb 1",
-            "PUBLISH a 1",
-            "SPUBLISH a 1",
-        ] {
+        for signal in
+            ["LPUSH bb 1", "XADD bb * a 1", "DEL bb", "MOVE bb 1", "PUBLISH a 1", "SPUBLISH a 1"]
+        {
             assert!(!runs_at_once(&["SET a 1", signal]), "{signal}");
             assert!(runs_at_once(&["GET a", signal]), "{signal}");
         }
@@ -193,7 +187,6 @@ mod tests {
             "ZADD a CH NX 1 m",
             "HSETEX a EX 5 FNX FIELDS 1 f v",
             "PEXPIRE a 5 XX",
-            "JSON.SET a $ 1 NX",
             "INCREX a UBOUND 5",
             "LPUSHX a 1",
         ] {

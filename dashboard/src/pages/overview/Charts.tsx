@@ -39,7 +39,7 @@ const DELAY_CAUSES: Record<string, string> = {
 };
 
 /** What the requests that were slower than `alert-p99-ms` have spent most of their time on. */
-function mainDelay({ delays }: Point & { delays?: { cause: string }[] }): string | undefined {
+function mainDelay({ delays }: Point): string | undefined {
   const cause = delays?.[0]?.cause;
   return cause && `Slow p99: ${DELAY_CAUSES[cause] ?? cause}`;
 }
