@@ -314,8 +314,8 @@ pub(crate) fn keys_of<'a>(
     })
 }
 
-/// The slots of those keys.
-#[inline]
+/// The slots of a command's keys.
+#[inline(always)]
 pub(crate) fn slots_of<'a>(
     command: &Command<'a>,
     slots: Slots,
@@ -323,7 +323,7 @@ pub(crate) fn slots_of<'a>(
     keys_of(command).map(move |key| slots.of(key))
 }
 
-/// The slots of a command's keys. With one key, that is `known`.
+/// Like [`slots_of`], for a command whose slot is `known` if it has one key.
 pub(crate) fn slots_in(command: &Command<'_>, known: Slot, slots: Slots) -> SmallVec<Slot, 8> {
     match command.route() {
         Route::Key(_) => SmallVec::inline([known]),

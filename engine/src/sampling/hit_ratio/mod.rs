@@ -182,19 +182,19 @@ impl Sampling {
         {
             return;
         }
-        let kept = policy.kept_size(dataset);
-        let cached = cached_size(dataset);
         let bytes = dataset.find_live_by_hash(hash, now_ms).map(|at| dataset.bytes_at(at));
         let ReuseTracker { stack, by_bytes, by_items, prefixes, .. } = &mut self.reuse_tracker;
         if is_read {
+            let cached = || cached_size(dataset);
             let is_hit = bytes.is_some();
-            let distance = stack.distance(hash, is_hit, now_ms).map(|it| it.plus(kept));
+            let distance = stack.distance(hash, is_hit, now_ms);
+            let distance = distance.map(|it| it.plus(policy.kept_size(dataset)));
             let distance = if is_hit {
                 // A key that was inserted untracked, for example from disk, has no distance.
-                Some(distance.map_or(cached, |it| it.combine(cached, u64::min)))
+                Some(distance.map_or_else(cached, |it| it.combine(cached(), u64::min)))
             } else {
                 let reserved = || stack.cached_before(hash, policy.reserved_physical_dbs);
-                distance.map(|it| it.plus(reserved()).combine(cached, u64::max))
+                distance.map(|it| it.plus(reserved()).combine(cached(), u64::max))
             };
             by_bytes.add(distance.map(|it| it.bytes), is_hit, stack.weight());
             by_items.add(distance.map(|it| it.items), is_hit, stack.weight());
