@@ -125,7 +125,14 @@ class Load:
             assert not self._failures, self._failures[0]
             return all(steps >= target for steps, target in zip(self._steps, targets, strict=True))
 
-        eventually(is_done, PROGRESS_WAIT_MAX_S, "every workload makes progress through every node")
+        try:
+            eventually(is_done, PROGRESS_WAIT_MAX_S, "every workload makes progress through every node")
+        except AssertionError as error:
+            pairs = itertools.product(self._workloads, range(len(self._cluster.nodes)))
+            for (workload, index), steps, target in zip(pairs, self._steps, targets, strict=True):
+                if steps < target:
+                    error.add_note(f"{type(workload).__name__} through node-{index + 1} lacks {target - steps} steps")
+            raise
 
     def __exit__(self, error_type: type[BaseException] | None, *_: object) -> None:
         self._stop_event.set()
