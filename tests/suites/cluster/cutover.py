@@ -173,8 +173,8 @@ class Application:
                 yield
             finally:
                 stop.set()
-            for worker in workers:
-                worker.result()
+                for worker in workers:
+                    worker.result()
 
     def _work(self, client: Any, stop: threading.Event) -> None:
         while not stop.wait(0.001):
