@@ -94,7 +94,9 @@ pub(super) fn locate(
         let (name, address) = choose_master(masters.map_err(explain)?, url.master.as_deref())?;
         // If it refuses, the master still names those that are connected.
         let known = connection.call_with(&["SENTINEL", "REPLICAS", &name], parse_servers);
-        replicas.extend(known.into_iter().flatten().map(|(_, address)| address));
+        let addresses = known.into_iter().flatten().map(|(_, address)| address);
+        // An importer has no port.
+        replicas.extend(addresses.filter(|address| !address.ends_with(":0")));
         url = url.at(&address)?;
         (connection, login) = open(&url).map_err(explain)?;
     }
