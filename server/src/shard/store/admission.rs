@@ -142,10 +142,14 @@ impl Store {
     }
 
     /// Whether this store owns a slot, no prepared change to it is in doubt, and no unclean failover
-    /// may have given it to another node.
+    /// may have given it to another node. The routes can name a store before it is promoted, and until
+    /// then its engine neither lists nor counts the slot's keys.
     #[inline]
     pub(super) fn serves(&self, env: &Env, slot: Slot) -> bool {
-        self.owns(env, slot) && !self.ledger().is_in_doubt(slot) && !env.is_cut_off()
+        self.owns(env, slot)
+            && !self.engine.is_replica(slot)
+            && !self.ledger().is_in_doubt(slot)
+            && !env.is_cut_off()
     }
 
     /// [`Self::note_reads`] for a command that has listed or counted the keys in a range of slots. It must

@@ -3,7 +3,7 @@
 use velodrome_config::OnUncertain;
 
 use super::raft::pair;
-use super::{HistoryClient, SimCluster, TestConn};
+use super::{HistoryClient, SimCluster, TestConn, shared_log};
 use crate::limits::CHUNK_BYTES;
 use crate::mail::batch::Scope;
 use crate::simulation::seeds::each_seed;
@@ -51,6 +51,29 @@ fn keys_are_counted_once_during_failover_and_failback() {
             }
         }
         assert!(complete > 5, "only {complete} requests succeeded");
+    });
+}
+
+/// The routes of a new primary name its shards before all their stores have been promoted.
+#[test]
+fn all_keys_are_found_during_the_failover_of_a_sole_primary() {
+    each_seed("scans in a failover", 20, |seed| {
+        let (mut sim, primary) = shared_log::cluster(seed, 3);
+        let filler = sim.connect_to(primary);
+        fill(&mut sim, filler);
+        let questions = [("SCAN 0 COUNT 1000", "*2 $1 0 *"), ("KEYS *", "*"), ("DBSIZE", ":")];
+        let mut clients = Vec::new();
+        for at in (0..3).filter(|at| *at != primary) {
+            clients.extend(questions.repeat(3).into_iter().map(|it| (sim.connect_to(at), it)));
+        }
+        sim.nodes[primary] = None;
+        sim.restart_at_ms[primary] = u64::MAX;
+        sim.advance_time(100);
+        clients.iter().for_each(|(client, (request, _))| sim.send(*client, request));
+        for (client, (request, header)) in clients {
+            let reply = sim.replies(client);
+            assert!(reply.starts_with(&format!("{header}{KEYS}")), "{request}: {reply:.40}");
+        }
     });
 }
 
