@@ -13,7 +13,7 @@ ZREMRANGEBYRANK $zset 0 1
 BF.MADD $new a b
 JSON.MSET $doc $.n 2 $new $ 1
 JSON.MERGE $doc $.n 2
-JSON.STRAPPEND $doc $.text '\"!\"'
+JSON.STRAPPEND $doc $.text '\"x\"'
 JSON.ARRAPPEND $doc $.list 4
 JSON.ARRINSERT $doc $.list 0 0
 JSON.ARRPOP $doc $.list
