@@ -33,7 +33,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ),
     ("server/crates/scripts", "protocol"),
     ("server/crates/search", "collections commands engine ids protocol ring sample"),
-    ("server/crates/metrics", "acl engine ids protocol"),
+    ("server/crates/metrics", "engine ids protocol"),
     ("server/crates/monitoring", "config engine metrics process protocol ring"),
     ("server/crates/process", "config engine tuning"),
     ("server/crates/storage", "engine ids process"),
