@@ -14,9 +14,10 @@ pub(super) fn export(shard: &mut Shard, command: ExportCommand, out: &mut Encode
     let exports = &mut store.consumers_mut().exports;
     let now_ms = env.ctx.now_ms;
     match command {
-        ExportCommand::Begin { id } => {
+        ExportCommand::Begin { id, only_names } => {
             if serves_keys {
-                exports.begin(id, epochs, env.client_budget.export_bytes_max(), now_ms);
+                let bytes_max = env.client_budget.export_bytes_max();
+                exports.begin(id, only_names, epochs, bytes_max, now_ms);
             }
             out.ok();
         }

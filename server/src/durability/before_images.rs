@@ -5,6 +5,8 @@
 //! `SCAN` and `DUMPITEM`, empties the queues with `EXPORT CHANGES` before it writes them, and keeps only the first
 //! version that it gets of each key. That is the one from the beginning.
 //!
+//! A live export copies current values, and so asks for the names alone. A large busy key then costs it nothing here.
+//!
 //! A later image of a key is therefore harmless, and a store may forget which keys it has saved. A missing one is
 //! not, so whatever changes keys without images aborts the export. A flush or a swap only queues the number of its
 //! database: a backup then gives up, whereas a live export copies that database again and keeps the other changes.
@@ -44,6 +46,8 @@ pub(crate) struct Exports {
 #[derive(Debug)]
 struct BeforeImages {
     id: u64,
+    /// Its images show every key as absent.
+    only_names: bool,
     epochs: Epochs,
     /// RESP arrays of database, key, and the reply to `DUMPITEM`; for a flush, of the database alone.
     queue: VecDeque<u8>,
@@ -72,7 +76,14 @@ impl Exports {
     }
 
     /// Begins an export, or begins it again if its transaction has restarted.
-    pub(crate) fn begin(&mut self, id: u64, epochs: Epochs, bytes_max: usize, now_ms: u64) {
+    pub(crate) fn begin(
+        &mut self,
+        id: u64,
+        only_names: bool,
+        epochs: Epochs,
+        bytes_max: usize,
+        now_ms: u64,
+    ) {
         self.end(id);
         if self.running.len() >= POINT_IN_TIME_EXPORTS_MAX {
             let oldest = self.running.iter().min_by_key(|it| it.fetched_ms).map(|it| it.id);
@@ -80,6 +91,7 @@ impl Exports {
         }
         self.running.push(BeforeImages {
             id,
+            only_names,
             epochs,
             queue: VecDeque::new(),
             bytes_max,
@@ -94,20 +106,22 @@ impl Exports {
 
     /// Queues the image of a key that is about to be written. `dump` writes its reply to `DUMPITEM`.
     pub(crate) fn save(&mut self, db: u8, key: &[u8], dump: impl Fn(&mut Encoder<'_>)) {
-        let mut image = Vec::new();
+        let mut with_value = Vec::new();
+        let mut without_value = Vec::new();
         for export in &mut self.running {
             let fingerprint = export.hashers.each_ref().map(|it| it.hash_one((db, key)));
             if export.saved.contains(&fingerprint) || export.saved_large.contains(&fingerprint) {
                 continue;
             }
+            let image = if export.only_names { &mut without_value } else { &mut with_value };
             if image.is_empty() {
-                let mut out = Encoder::new(&mut image, Proto::Resp2);
+                let mut out = Encoder::new(image, Proto::Resp2);
                 out.array(3);
                 out.integer(db.into());
                 out.bulk(key);
-                dump(&mut out);
+                if export.only_names { out.null() } else { dump(&mut out) }
             }
-            export.push(fingerprint, &image);
+            export.push(fingerprint, image);
         }
         self.abort_if(TOO_MANY_CHANGES, |it| {
             it.queue.len().saturating_sub(it.largest_bytes) > it.bytes_max
@@ -202,5 +216,22 @@ impl BeforeImages {
         let front = &front[..len.min(front.len())];
         let bytes = [front, &back[..len - front.len()]].concat();
         Ok(Chunk { bytes, has_more: self.queue.len() > len })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_export_of_names_serialises_no_value() {
+        let mut exports = Exports::default();
+        exports.begin(1, true, Epochs::new(), 1000, 0);
+        exports.save(0, b"a", |_| panic!("the value is not needed"));
+        exports.begin(2, false, Epochs::new(), 1000, 0);
+        exports.save(0, b"b", |out| out.bulk(b"old"));
+        let mut fetch = |id| exports.fetch((id, 1), &[], 0).expect("it is running").bytes;
+        assert_eq!(fetch(1), b"*3\r\n:0\r\n$1\r\na\r\n$-1\r\n*3\r\n:0\r\n$1\r\nb\r\n$-1\r\n");
+        assert_eq!(fetch(2), b"*3\r\n:0\r\n$1\r\nb\r\n$3\r\nold\r\n");
     }
 }

@@ -394,9 +394,7 @@ def an_export_postpones_large_keys(velodrome: str) -> None:
         "retyped": ["SET retyped text"],
         "expiring": ["EXPIRE expiring 10000"],
     }
-    # The node keeps the old values of all of them at once.
-    limits = ["--max-memory=512mb", "--client-memory-max=1gb"]
-    with Node(NodeConfig(velodrome, shards=2), limits) as node, peer("REDIS_8") as target:
+    with Node(NodeConfig(velodrome, shards=2), ["--max-memory=512mb"]) as node, peer("REDIS_8") as target:
         client, other = node.client(), target.client()
         for key in changes:
             client.rpush(key, *(f"{it:010000}" for it in range(1200)))

@@ -10,8 +10,8 @@ use crate::resp::Args;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "fields are named in the syntax above each variant")]
 pub enum ExportCommand {
-    /// `BEGIN id`
-    Begin { id: u64 },
+    /// `BEGIN id [NAMES]`
+    Begin { id: u64, only_names: bool },
     /// `CHANGES id round`. A higher round acknowledges the reply to the previous one.
     Changes { id: u64, round: u64 },
     /// `END id`
@@ -35,11 +35,9 @@ pub(super) const SPECS: &[Spec] =
     &[Spec::container("export", "7.4.0", "Supports point-in-time backups", SUBCOMMANDS)];
 
 const SUBCOMMANDS: &[Spec] = &[
-    Spec::new("export|begin", 3, FLAGS, |args| {
-        Ok(Command::Export(ExportCommand::Begin { id: number(args.get(2))? }))
-    })
-    .doc("7.4.0", "Starts to save the old value of each key that changes")
-    .syntax("id:int"),
+    Spec::new("export|begin", -3, FLAGS, begin)
+        .doc("7.4.0", "Starts to save the old value, or only the name, of each key that changes")
+        .syntax("id:int [NAMES]"),
     Spec::new("export|changes", 4, FLAGS, |args| {
         let (id, round) = (number(args.get(2))?, number(args.get(3))?);
         Ok(Command::Export(ExportCommand::Changes { id, round }))
@@ -58,6 +56,15 @@ const SUBCOMMANDS: &[Spec] = &[
         .syntax("[COMPLETE] [ERROR message] [MAXAGE seconds:int]"),
     Spec::help("export|help", "7.4.0"),
 ];
+
+fn begin(args: Args<'_>) -> Decoded<'_> {
+    let only_names = match args.try_get(3) {
+        None => false,
+        Some(token) if is(token, "NAMES") && args.len() == 4 => true,
+        Some(_) => return Err(CommandError::Syntax),
+    };
+    Ok(Command::Export(ExportCommand::Begin { id: number(args.get(2))?, only_names }))
+}
 
 fn report(args: Args<'_>) -> Decoded<'_> {
     let (mut tokens, mut report) = (Tokens::new(args, 2), BackupReport::default());

@@ -19,7 +19,7 @@ use super::incompatible::Incompatible;
 use super::items::{Item, ItemReader, UNREADABLE_PAYLOAD};
 use super::keyspace::{Fingerprint, Fingerprinter, key_counts, libraries, scan};
 use super::live_export;
-use super::point_in_time::{Change, PointInTime};
+use super::point_in_time::{Change, PointInTime, Saved};
 use super::progress::Progress;
 use super::server::Url;
 use crate::connection::{Connection, NOPERM_PREFIX, NodeOptions, RequestError};
@@ -259,7 +259,7 @@ impl Exporter<'_> {
         if self.mode == Mode::Fuzzy {
             return Ok(());
         }
-        match PointInTime::begin(self.connection) {
+        match PointInTime::begin(self.connection, Saved::Value) {
             Ok(begun) => (self.point_in_time, self.timing) = (Some(begun), Timing::PointInTime),
             Err(RequestError::Rejected(text)) if text.starts_with(NOPERM_PREFIX) => {
                 self.timing = Timing::Unavailable("this user may not run EXPORT".into());

@@ -24,8 +24,16 @@ pub(super) enum Change<'a, 'b> {
     Database(u64),
 }
 
+/// What the nodes save of a key that changes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Saved {
+    Value,
+    /// Its image is empty.
+    Name,
+}
+
 impl PointInTime {
-    pub(super) fn begin(connection: &mut Connection) -> Result<Self, RequestError> {
+    pub(super) fn begin(connection: &mut Connection, saved: Saved) -> Result<Self, RequestError> {
         let id = (RandomState::new().hash_one(std::process::id()) >> 1).to_string();
         let export = Self { id, round: 0, unparsed: HashMap::new() };
         // At `one`, a replica might answer with a value from before the beginning. And with a level of its own, a
@@ -34,7 +42,11 @@ impl PointInTime {
             Ok(_) | Err(RequestError::Rejected(_)) => {}
             Err(error) => return Err(error),
         }
-        if let Err(error) = retrying(|| connection.call(&["EXPORT", "BEGIN", &export.id])) {
+        let mut request = vec!["EXPORT", "BEGIN", &export.id];
+        if saved == Saved::Name {
+            request.push("NAMES");
+        }
+        if let Err(error) = retrying(|| connection.call(&request)) {
             // Some shards may have begun.
             if matches!(error, RequestError::Rejected(_)) {
                 export.end(connection);

@@ -8,7 +8,7 @@ use hashbrown::HashSet;
 use crate::Failure;
 use crate::connection::{Connection, NOPERM_PREFIX, RequestError};
 use crate::data::export::ABORTED;
-use crate::data::point_in_time::{Change, PointInTime};
+use crate::data::point_in_time::{Change, PointInTime, Saved};
 
 #[derive(Default)]
 pub(super) struct Changed {
@@ -25,7 +25,8 @@ pub(super) struct Changes {
 
 impl Changes {
     pub(super) fn begin(node: &mut Connection) -> Result<Self, Failure> {
-        Ok(Self { export: PointInTime::begin(node).map_err(aborted)?, changed: Changed::default() })
+        let export = PointInTime::begin(node, Saved::Name).map_err(aborted)?;
+        Ok(Self { export, changed: Changed::default() })
     }
 
     /// Empties the nodes' queues, which hold only so much. Fails with [`ABORTED`] if changes have been missed.
@@ -57,6 +58,9 @@ impl Changes {
 
 fn aborted(error: RequestError) -> Failure {
     match error {
+        RequestError::Rejected(text) if text.starts_with("ERR wrong number of arguments") => {
+            "the node is of an earlier release: upgrade it, or use its own `velodrome data`".into()
+        }
         RequestError::Rejected(text) if !text.starts_with(NOPERM_PREFIX) => {
             Failure::new(ABORTED, text)
         }

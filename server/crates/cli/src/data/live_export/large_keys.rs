@@ -14,9 +14,6 @@ const LARGE_BYTES: usize = 128 << 10;
 /// The copies of one key send the target at most this much, unless they would be too far apart then.
 const COPY_BYTES_PER_S: f64 = 200_000.0;
 const COPY_INTERVAL_MAX: Duration = Duration::from_secs(60);
-/// Every round makes the nodes serialise each changed key, even one that is not copied. So rounds are spaced too.
-const ROUND_BYTES_PER_S: f64 = 4_000_000.0;
-const ROUND_PAUSE_MAX: Duration = Duration::from_secs(30);
 /// So many are named.
 const NAMED_MAX: usize = 20;
 
@@ -69,14 +66,12 @@ impl LargeKeys {
         self.keys.retain(|key, _| key.0 != database);
     }
 
-    /// Takes the large ones from changed keys, for later. Returns the pause that they call for before the next round.
-    pub(super) fn postpone(&mut self, database: u64, names: &mut Vec<Vec<u8>>) -> Duration {
-        let mut all_bytes = 0;
+    /// Takes the large ones from changed keys, for later.
+    pub(super) fn postpone(&mut self, database: u64, names: &mut Vec<Vec<u8>>) {
         names.retain(|name| {
             let key = (database, name.clone());
             let Some(large) = self.keys.get_mut(&key) else { return true };
             large.has_changed = true;
-            all_bytes += large.bytes;
             if !large.is_due() && self.named.len() < NAMED_MAX && !self.named.contains(&key) {
                 eprintln!(
                     "{} has {} and keeps changing, so it is copied only every {}, and at the end.",
@@ -88,7 +83,6 @@ impl LargeKeys {
             }
             false
         });
-        Duration::from_secs_f64(all_bytes as f64 / ROUND_BYTES_PER_S).min(ROUND_PAUSE_MAX)
     }
 
     /// The time that the changed ones would take to copy.

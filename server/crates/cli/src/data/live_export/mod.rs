@@ -30,14 +30,12 @@ use crate::connection::{Connection, NodeOptions};
 use crate::table::number;
 use crate::{Failure, usage_error};
 
-/// Every round costs the nodes a copy of each changed value, so rounds begin this far apart.
+/// Every round copies each changed value, so rounds begin this far apart.
 const ROUND_INTERVAL: Duration = Duration::from_millis(100);
 /// By then every node has learnt of the hold, and has finished the writes that it had admitted.
 const HOLD_SPREAD: Duration = Duration::from_millis(200);
 /// Rounds with changes after the signal to stop.
 const LAST_ROUNDS_MAX: usize = 100;
-/// Rounds in a row that skip their pause, so that the target catches up for a cutover.
-const HURRIED_ROUNDS_MAX: usize = 4;
 /// Full copies in a row that a failover may interrupt.
 const COPIES_MAX: usize = 5;
 const INTERRUPTED: &str = "interrupted: the source is unchanged and accepts writes. The target may have only some of \
@@ -63,8 +61,6 @@ struct Round {
     changes: usize,
     /// The time that their copies have taken.
     duration: Duration,
-    /// How long to wait before the next.
-    pause: Duration,
 }
 
 pub(super) fn execute(url: &Url, options: &Export) -> Result<String, Failure> {
@@ -241,30 +237,17 @@ impl Exporter<'_> {
     }
 
     fn follow(&mut self, changes: &mut Changes) -> Result<(), Failure> {
-        let mut hurried_rounds = 0;
         while !self.ending.is_due() {
-            let began = Instant::now();
             let round = self.copy_changes(changes)?;
-            // A busy key has been serialised again by then. That must not be left to fetch while the source is held.
-            sleep(ROUND_INTERVAL.saturating_sub(round.duration));
-            changes.poll(&mut self.node)?;
-            // The round's reads may have waited for that.
-            let postponed = self.large_keys.postponed();
-            self.ending.approach(round.duration.saturating_sub(postponed), postponed)?;
-            while !self.ending.is_due() {
-                if self.ending.awaits_target()? && hurried_rounds < HURRIED_ROUNDS_MAX {
-                    hurried_rounds += 1;
-                    break;
-                }
+            self.ending.approach(round.duration, self.large_keys.postponed())?;
+            // A long copy would keep the target from catching up for the cutover.
+            if !self.ending.is_due() && !self.ending.awaits_target()? {
                 for (database, name) in self.large_keys.due() {
                     self.copy_keys(database, vec![name], changes)?;
                 }
-                if began.elapsed() >= round.pause {
-                    hurried_rounds = 0;
-                    break;
-                }
-                sleep(ROUND_INTERVAL);
-                changes.poll(&mut self.node)?;
+            }
+            if !self.ending.is_due() {
+                sleep(ROUND_INTERVAL.saturating_sub(round.duration));
             }
         }
         Ok(())
@@ -309,7 +292,7 @@ impl Exporter<'_> {
         for (database, names) in keys {
             round.changes += names.len();
             let mut names = Vec::from_iter(names);
-            round.pause = round.pause.max(self.large_keys.postpone(database, &mut names));
+            self.large_keys.postpone(database, &mut names);
             round.duration += self.copy_keys(database, names, changes)?.1;
         }
         self.check_incompatible()?;
