@@ -485,6 +485,9 @@ pub(crate) const REQUESTS_IN_FLIGHT_MAX: usize = 16_384;
 /// have to wait in memory.
 pub(crate) const FORWARDED_BYTES_MAX: usize = 256 << 10;
 
+/// The conditional writes that a follower forwards together. A full primary refuses all of them or none.
+pub(crate) const BUNDLE_BYTES_MAX: usize = 64 << 10;
+
 /// A longer transaction is not forwarded whole. Its client's shard sends it in pieces.
 pub(crate) const FENCE_BYTES_MAX: usize = 16 << 20;
 

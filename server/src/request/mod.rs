@@ -16,6 +16,7 @@
 //! | `forward`, `serve` | sends it to the shard of its keys; runs it there |
 //! | `scatter`, `part`, `join` | splits it by the shards of its keys; runs a part there; joins the results |
 //! | `fence` | sends a transaction whole to the node of its keys; runs it there |
+//! | `bundle` | sends consecutive conditional writes to the primary as one transaction |
 //! | `transact`, `multi` | runs it as a transaction (`transaction/`); `MULTI` and `WATCH` |
 //! | `home` | sends a script to the shard of its first key |
 //! | `unblock` | runs the commands of blocked clients whose keys it has made ready |
@@ -28,6 +29,7 @@
 //! tracking and the append-only log do not change it.
 
 mod admit;
+mod bundle;
 pub(crate) mod confirm;
 mod connection;
 mod fence;

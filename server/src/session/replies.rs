@@ -17,21 +17,31 @@ use std::collections::VecDeque;
 
 use velodrome_commands::ZeroCopyValue;
 use velodrome_ids::{ShardId, ShardRange};
+use velodrome_metrics::calls::REFUSED_EXEC;
+use velodrome_protocol::resp::Encoded;
 use velodrome_transactions::Reply;
 
 use crate::limits::REPLIES_CAPACITY_KEPT_BYTES;
 
 #[derive(Debug)]
 enum Entry {
-    /// The reply has not arrived; if `silent`, the client does not want it. `from` is the shard that
-    /// will send it.
-    Waiting { silent: bool, from: ShardId, writes: bool },
+    /// The reply has not arrived. `from` is the shard that will send it.
+    Waiting { wanted: Wanted, from: ShardId, writes: bool },
     /// The reply is the next `len` bytes of the shared buffer.
     Buffered { len: usize, tail: Option<ZeroCopyValue> },
     /// The reply arrived out of order.
     Early(Reply),
     /// No reply will come. The connection closes when this entry is next.
     Lost,
+}
+
+/// What a client gets of a reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Wanted {
+    Whole,
+    Nothing,
+    /// The results of a bundle of so many requests (`request/bundle.rs`), each as a reply of its own.
+    Results(u16),
 }
 
 /// The outstanding replies of one connection, oldest first.
@@ -67,8 +77,17 @@ impl ReplyQueue {
     /// index.
     pub(crate) fn reserve(&mut self, silent: bool, from: ShardId, writes: bool) -> u32 {
         let index = self.next_index();
-        self.entries.push_back(Entry::Waiting { silent, from, writes });
+        let wanted = if silent { Wanted::Nothing } else { Wanted::Whole };
+        self.entries.push_back(Entry::Waiting { wanted, from, writes });
         index
+    }
+
+    /// Notes that the last reserved reply is that of a bundle of `count` requests.
+    pub(crate) fn expect_bundle(&mut self, count: usize) {
+        let Some(Entry::Waiting { wanted, .. }) = self.entries.back_mut() else {
+            unreachable!("the bundle has just been sent")
+        };
+        *wanted = Wanted::Results(count.try_into().expect("a bundle is part of one batch"));
     }
 
     #[inline]
@@ -116,7 +135,9 @@ impl ReplyQueue {
 
     /// Records that a reply will never come. Returns whether the client expects it.
     pub(crate) fn lose(&mut self, index: u32) -> bool {
-        let Some(entry @ Entry::Waiting { silent: false, .. }) = self.entry(index) else {
+        let Some(entry @ Entry::Waiting { wanted: Wanted::Whole | Wanted::Results(_), .. }) =
+            self.entry(index)
+        else {
             return false;
         };
         *entry = Entry::Lost;
@@ -153,8 +174,10 @@ impl ReplyQueue {
     pub(crate) fn fill(&mut self, index: u32, mut ready: Reply) -> bool {
         let at = index.wrapping_sub(self.front) as usize;
         let Some(entry @ Entry::Waiting { .. }) = self.entries.get_mut(at) else { return false };
-        if matches!(entry, Entry::Waiting { silent: true, .. }) {
+        if let Entry::Waiting { wanted: Wanted::Nothing, .. } = entry {
             ready = Reply::default();
+        } else if let Entry::Waiting { wanted: Wanted::Results(count), .. } = entry {
+            ready = Reply { bytes: unbundle(&ready.bytes, (*count).into()), values: Vec::new() };
         }
         self.ready_bytes += ready.bytes.len();
         *entry = Entry::Early(ready);
@@ -185,7 +208,7 @@ impl ReplyQueue {
     /// Whether this entry is next, and the client wants its reply.
     pub(crate) fn is_front(&self, index: u32) -> bool {
         index == self.front
-            && matches!(self.entries.front(), Some(Entry::Waiting { silent: false, .. }))
+            && matches!(self.entries.front(), Some(Entry::Waiting { wanted: Wanted::Whole, .. }))
     }
 
     /// Removes the front entry, whose reply was written directly to the output.
@@ -257,6 +280,26 @@ impl ReplyQueue {
             self.shared_start = 0;
         }
     }
+}
+
+/// The replies to the requests of a bundle. If its transaction was refused or lost, each gets the reason.
+#[cold]
+fn unbundle(reply: &[u8], count: usize) -> Vec<u8> {
+    let results = Encoded(reply).elements();
+    if results.count == count {
+        return results.rest.to_vec();
+    }
+    let error = Encoded(reply).error().unwrap_or(b"ERR another node sent an unexpected reply");
+    let reason = match error.strip_prefix(REFUSED_EXEC) {
+        // The prefix has replaced the code `ERR`.
+        Some(reason) if !has_code(reason) => [b"ERR ", reason].concat(),
+        reason => reason.unwrap_or(error).to_vec(),
+    };
+    [b"-", reason.trim_ascii_end(), b"\r\n"].concat().repeat(count)
+}
+
+fn has_code(error: &[u8]) -> bool {
+    error.iter().take_while(|byte| **byte != b' ').all(u8::is_ascii_uppercase)
 }
 
 #[cfg(test)]
@@ -364,5 +407,23 @@ mod tests {
             assert!(queue.shared.len() <= kept, "{} bytes", queue.shared.len());
         }
         assert_eq!(received, expected);
+    }
+
+    #[test]
+    fn each_request_of_a_bundle_gets_a_reply() {
+        for (reply, expected) in [
+            ("*2\r\n+OK\r\n$-1\r\n", "+OK\r\n$-1\r\n".to_owned()),
+            ("-UNCERTAIN lost\r\n", "-UNCERTAIN lost\r\n".repeat(2)),
+            (
+                "-EXECABORT Transaction discarded because of: OOM full\r\n",
+                "-OOM full\r\n".repeat(2),
+            ),
+            (
+                "-EXECABORT Transaction discarded because of: too long\r\n",
+                "-ERR too long\r\n".repeat(2),
+            ),
+        ] {
+            assert_eq!(String::from_utf8_lossy(&unbundle(reply.as_bytes(), 2)), expected);
+        }
     }
 }

@@ -6,7 +6,8 @@
 //! - A *signal* runs after the connection's earlier writes are acknowledged. It is a command by
 //!   which other clients learn that these are done: a push, `XADD`, `PUBLISH`, a delete, or any
 //!   write to several keys.
-//! - Whatever follows a conditional write, such as `SET NX`, runs after that is acknowledged.
+//! - Whatever follows a conditional write, such as `SET NX`, runs after that is acknowledged. A follower
+//!   forwards consecutive ones together (`request/bundle.rs`).
 //! - A *fence* runs after all earlier commands, and before all later ones. It is `EXEC`, `WATCH`, a
 //!   script, which may use keys that it does not declare, or a command on several slots.
 //!

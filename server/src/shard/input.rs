@@ -431,7 +431,12 @@ impl Shard {
         // CLIENT COST reports the time on each key's own shard.
         let resumes_loans = session.options().reports_cost && self.loans.suspend();
         let mut commands = 0;
-        for (index, (request, prepared_request)) in requests.iter().zip(prepared).enumerate() {
+        if self.store.is_replicated() && input.executed_len.get() == requests[0].start {
+            commands = self.forward_bundle(&mut session, &prepared[..requests.len()], wire);
+            requests[..commands].last().inspect(|last| input.executed_len.set(last.end));
+        }
+        let rest = requests.iter().zip(prepared).enumerate().skip(commands);
+        for (index, (request, prepared_request)) in rest {
             let is_next = input.executed_len.get() == request.start;
             let is_over_budget = index > 0 && self.env.budget.run_exhausted();
             session.set_reply_framing(&request.framing);

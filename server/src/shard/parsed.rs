@@ -38,12 +38,12 @@ pub(crate) struct LocatedKey<'a> {
 
 /// A request whose data is being prefetched.
 #[derive(Debug)]
-pub(super) struct PreparedRequest<'a> {
-    pub(super) args: Args<'a>,
+pub(crate) struct PreparedRequest<'a> {
+    pub(crate) args: Args<'a>,
     /// The command's row in the table; `None` for an unknown command.
-    pub(super) spec: Option<&'static Spec>,
+    pub(crate) spec: Option<&'static Spec>,
     /// The key, if the request has exactly one.
-    pub(super) key: Option<LocatedKey<'a>>,
+    pub(crate) key: Option<LocatedKey<'a>>,
 }
 
 impl<'a> PreparedRequest<'a> {

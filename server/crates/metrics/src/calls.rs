@@ -18,7 +18,7 @@ pub const ERROR_CODES_MAX: usize = 64;
 const CODE_LEN_MAX: usize = 32;
 
 /// How the error of a refused `EXEC` begins. The refusal follows, with its own code.
-const REFUSED_EXEC: &[u8] = b"EXECABORT Transaction discarded because of: ";
+pub const REFUSED_EXEC: &[u8] = b"EXECABORT Transaction discarded because of: ";
 
 /// Commands that count as sets.
 pub const SETS: [&str; 7] = ["set", "setex", "psetex", "setnx", "getset", "mset", "msetnx"];

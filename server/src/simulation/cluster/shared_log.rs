@@ -4,6 +4,7 @@ use std::panic::catch_unwind;
 
 use rand::RngExt;
 use rand::seq::IndexedRandom;
+use velodrome_commands::OUT_OF_MEMORY;
 use velodrome_config::FsyncPolicy;
 use velodrome_ids::ShardId;
 use velodrome_ring::NodeId;
@@ -15,6 +16,7 @@ use super::{CONTROL_MS, HistoryClient, SimCluster, TestConn, Wakeups, items};
 use crate::limits::{CHUNK_BYTES, COALESCE_CHANGES_MIN, RESYNC_QUIET_MS, SPARED_SENDER_SHARDS_MIN};
 use crate::mail::replication::Change as Entry;
 use crate::planted::{Bug, PLANTED};
+use crate::shard::restrictions::Restriction;
 use crate::shard::worker::clients::shard_for;
 
 pub(super) type Sim = SimCluster<HistoryClient>;
@@ -501,4 +503,31 @@ fn blocked_clients_get_their_elements_in_order_and_only_with_a_quorum() {
         assert_eq!(sim.request(producer, "RPUSH a 2"), ":1", "seed {seed}");
         assert_eq!(sim.replies(third), "*2 $1 a $1 2", "seed {seed}");
     }
+}
+
+#[test]
+fn a_follower_forwards_conditional_writes_together() {
+    const WRITES: usize = 200;
+    let (mut sim, primary) = cluster(1, 2);
+    let client = sim.connect_to((primary + 1) % 3);
+    let began_ms = sim.now_ms;
+    assert_eq!(sim.request(client, "SET first 1 NX"), "+OK");
+    let round_trip_ms = sim.now_ms - began_ms;
+    // Every second write finds its key.
+    let writes: Vec<_> = (0..WRITES).map(|it| format!("SET key:{} {it} NX", it / 2)).collect();
+    let replies = sim.request(client, &format!("{}\nSETNX key:0 x\nGET key:7", writes.join("\n")));
+    assert_eq!(replies, format!("{} :0 $2 14", ["+OK $-1"; WRITES / 2].join(" ")));
+    assert!(sim.now_ms - began_ms < WRITES as u64 / 10 * round_trip_ms, "a round trip for each");
+    let statistics = sim.request(client, "INFO commandstats");
+    assert!(statistics.contains(&format!("cmdstat_set:calls={},", WRITES + 1)), "{statistics}");
+    assert!(!statistics.contains("cmdstat_exec"), "{statistics}");
+}
+
+#[test]
+fn each_bundled_write_gets_the_refusal_of_the_primary() {
+    let (mut sim, primary) = cluster(1, 2);
+    let client = sim.connect_to((primary + 1) % 3);
+    sim.shards_of(primary).for_each(|it| it.restrictions.imposed = Some(Restriction::OutOfMemory));
+    let replies = sim.request(client, "SET a 1 NX\nSET b 1 NX\nSET c 1 NX\nEXISTS a b c");
+    assert_eq!(replies, format!("{} :0", vec![format!("-{OUT_OF_MEMORY}"); 3].join(" ")));
 }

@@ -120,18 +120,14 @@ impl Guard {
         self.commit(node, writes, outcomes)
     }
 
-    /// Creates strings that the node lacks. SET has the condition and returns the version, so these need no WATCH.
-    /// They form a transaction, because a follower would forward conditional writes one by one.
+    /// Creates strings that the node lacks. SET has the condition and returns the version, so these need no transaction.
     /// Returns for each whether it has. The others, and after an error all of them, are left to [`Guard::apply`].
     pub(super) fn create_strings(
         &mut self,
         node: &mut Connection,
         copies: &[(Write, Vec<u8>)],
     ) -> Result<Vec<bool>, RequestError> {
-        let Some((first, _)) = copies.first() else { return Ok(Vec::new()) };
-        let mut round = Round::multi(node, first.database)?;
-        let now_ms = wall_ms();
-        let sent_ms = self.now_ms();
+        let (mut round, now_ms, sent_ms) = (Round::default(), wall_ms(), self.now_ms());
         let ttl_of = |write: &Write| {
             write.copy()?.expires_at_ms.map(|at_ms| at_ms.saturating_sub(now_ms).max(1))
         };
@@ -143,12 +139,10 @@ impl Guard {
             };
             round.push(write.database, args);
         }
-        let version_of = |result: &Value<'_>| match result.items() {
+        let versions = round.run(node, |reply| match reply.items() {
             [Value::Integer(1), version] => number_of(version),
             _ => None,
-        };
-        let versions = round.exec(node, |results| Some(results.map(version_of).collect()))?;
-        let versions: Vec<_> = versions.unwrap_or_else(|| vec![None; copies.len()]);
+        })?;
         for ((write, _), version) in copies.iter().zip(&versions) {
             let own = version.map(|version| Own::new(version, sent_ms, ttl_of(write)));
             self.own.extend(own.map(|own| (self.id(&write.written[0]), own)));
