@@ -80,7 +80,7 @@ impl DatabaseMap {
     /// If there is no such database.
     #[inline]
     #[must_use]
-    pub fn store(&self, db: u8) -> u8 {
+    pub fn physical_db(&self, db: u8) -> u8 {
         self.physical_dbs[db as usize]
     }
 
@@ -97,7 +97,7 @@ impl DatabaseMap {
     /// If there is no such database.
     pub fn swap(&mut self, db: u8, with: u8) {
         self.physical_dbs.swap(db.into(), with.into());
-        let [one, other] = [db, with].map(|db| usize::from(self.store(db)));
+        let [one, other] = [db, with].map(|db| usize::from(self.physical_db(db)));
         self.databases.swap(one, other);
     }
 

@@ -64,7 +64,7 @@ impl KeyHasher {
 
     #[inline]
     pub(crate) fn physical_db(&self, db: u8) -> u8 {
-        self.databases.store(db)
+        self.databases.physical_db(db)
     }
 
     /// The database currently mapped to this physical database.

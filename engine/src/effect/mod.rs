@@ -62,7 +62,7 @@ pub trait Effects {
 
     /// Publishes the engine's memory in a physical database with a reserve, and returns that of the
     /// node's other engines.
-    fn exchange_store_bytes(&mut self, _physical_db: u8, _bytes: u64) -> u64 {
+    fn exchange_physical_db_bytes(&mut self, _physical_db: u8, _bytes: u64) -> u64 {
         0
     }
 

@@ -338,7 +338,7 @@ impl<E: Effects> Engine<E> {
     pub(super) fn swap_dbs(&mut self, db: u8, with: u8, source_version: Option<Version>) {
         let version = self.versions.advance(Slot::FIRST, source_version);
         self.dataset.swap_databases(db, with);
-        self.find_kept_stores(self.dataset.hasher().databases);
+        self.find_kept_physical_dbs(self.dataset.hasher().databases);
         self.effects.emit(&Effect {
             slot: Slot::FIRST,
             db,

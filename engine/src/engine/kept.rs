@@ -25,7 +25,7 @@ impl<E: Effects> Engine<E> {
 
     /// Protects the physical databases that `map` assigns to the kept databases. A replay passes the map from
     /// its files, which the engine gets only at the end.
-    pub fn find_kept_stores(&mut self, map: DatabaseMap) {
+    pub fn find_kept_physical_dbs(&mut self, map: DatabaseMap) {
         self.find_reserved_physical_dbs(map);
         if self.policy.protect_kept(map, &mut self.dataset) {
             self.pool = Pool::default();

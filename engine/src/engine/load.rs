@@ -111,7 +111,7 @@ impl<E: Effects> Engine<E> {
     /// database that they name.
     pub fn load_database_map(&mut self, databases: DatabaseMap) {
         self.dataset.set_databases(databases);
-        self.find_kept_stores(databases);
+        self.find_kept_physical_dbs(databases);
     }
 
     /// Handles a step of the system clock by `by_ms`, backwards if negative. `maintain` corrects

@@ -45,7 +45,7 @@ impl<E: Effects> Engine<E> {
     /// Like [`Engine::export_range`], but as if no databases had ever been swapped: a key's `db` is
     /// its physical database. A swap between two calls therefore neither skips nor repeats an item. Expired
     /// items are included.
-    pub fn export_stores(
+    pub fn export_physical_dbs(
         &self,
         slots: SlotRange,
         from: u64,
@@ -68,7 +68,7 @@ impl<E: Effects> Engine<E> {
         let mut items = 0;
         let mut entries = Vec::new();
         for TreeRange { slot, db, fragments } in split_range(slots, from, None) {
-            let physical_db = databases.store(db);
+            let physical_db = databases.physical_db(db);
             let Some(tree) = self.dataset.index.tree(physical_db, slot) else { continue };
             if items >= SCAN_ITEMS_MAX {
                 return Some(position(slot, db, fragments.start));

@@ -54,7 +54,7 @@ impl<E: Effects> Engine<E> {
         };
         engine.dataset.segments.set_per_queue_free_lists(config.policy.walks_queues());
         engine.budget.update_inline_len_limit(&engine.dataset);
-        engine.find_kept_stores(engine.dataset.hasher().databases);
+        engine.find_kept_physical_dbs(engine.dataset.hasher().databases);
         engine.restart_sparing();
         engine.set_dictionary_mode(config.dictionary_mode);
         Ok(engine)
@@ -140,7 +140,7 @@ impl<E: Effects> Engine<E> {
     pub fn set_kept_databases(&mut self, databases: DatabaseSet, now_ms: u64) {
         let reserve_bytes = self.reserve_bytes();
         self.policy.set_kept_databases(databases);
-        self.find_kept_stores(self.dataset.hasher().databases);
+        self.find_kept_physical_dbs(self.dataset.hasher().databases);
         if let growth @ 1.. = self.reserve_bytes().saturating_sub(reserve_bytes) {
             self.make_up_for(growth, now_ms);
         }

@@ -62,7 +62,7 @@ impl Reserves {
     pub(crate) fn assign(&mut self, map: DatabaseMap, dataset: &Dataset) -> bool {
         let before = self.by_physical_db;
         for (db, bytes) in (0..).zip(self.by_database) {
-            self.by_physical_db[usize::from(map.store(db))] = bytes;
+            self.by_physical_db[usize::from(map.physical_db(db))] = bytes;
         }
         if self.by_physical_db == before {
             return false;
@@ -88,7 +88,7 @@ impl Reserves {
         for physical_db in self.physical_dbs.iter() {
             let at = usize::from(physical_db);
             let own_bytes = dataset.physical_db_bytes(physical_db);
-            let node_bytes = own_bytes + effects.exchange_store_bytes(physical_db, own_bytes);
+            let node_bytes = own_bytes + effects.exchange_physical_db_bytes(physical_db, own_bytes);
             let excess = u128::from(node_bytes.saturating_sub(self.by_physical_db[at]));
             self.excess_bytes[at] =
                 (excess * u128::from(own_bytes) / u128::from(node_bytes.max(1))) as u64;

@@ -265,7 +265,8 @@ impl Shard {
         session: &mut Session,
         wire: &impl Wire,
     ) {
-        let (id, ended) = (self.env.id, timed.map(|it| (it, wire.now_ns())));
+        let id = self.env.id;
+        let ended = timed.map(|it| (it, wire.now_ns()));
         let measured = self.measure(id, session.db(), ended, (spec, args));
         if let Some(ended) = ended {
             self.time_request(session, (spec, args), ended);

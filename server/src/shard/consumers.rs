@@ -66,7 +66,7 @@ pub(crate) struct Consumers {
     /// The append-only log may refer to an item instead of repeating it. Not while a snapshot is taken, which could
     /// have neither key of a rename.
     pub(crate) logs_renames: bool,
-    /// The store, the key and the version of the item that is being renamed.
+    /// The physical database, the key and the version of the item that is being renamed.
     origin: Option<(u8, Vec<u8>, Version)>,
     /// A copy of the engine's map, including uncommitted swaps.
     pub(crate) databases: DatabaseMap,
@@ -121,7 +121,7 @@ impl Effects for Consumers {
             notify_watchers(&mut self.watch, effect);
         }
         if self.is_recording {
-            self.record(effect, self.databases.store(effect.db), None);
+            self.record(effect, self.databases.physical_db(effect.db), None);
         }
         if self.has_listeners {
             self.notify_listeners(effect);
@@ -138,8 +138,8 @@ impl Effects for Consumers {
 
     fn set_origin(&mut self, from: Option<(&Key<'_>, Version)>) {
         let from = from.filter(|_| self.logs_renames);
-        self.origin =
-            from.map(|(key, version)| (self.databases.store(key.db), key.bytes.into(), version));
+        self.origin = from
+            .map(|(key, version)| (self.databases.physical_db(key.db), key.bytes.into(), version));
     }
 
     fn notify(&mut self, db: u8, event: &'static str, key: &[u8]) {
@@ -173,8 +173,8 @@ impl Effects for Consumers {
         self.memory.publish_job_usage(usage, needed_bytes);
     }
 
-    fn exchange_store_bytes(&mut self, store: u8, bytes: u64) -> u64 {
-        self.memory.exchange_store_bytes(store, bytes)
+    fn exchange_physical_db_bytes(&mut self, physical_db: u8, bytes: u64) -> u64 {
+        self.memory.exchange_physical_db_bytes(physical_db, bytes)
     }
 
     fn job_bytes_elsewhere(&self) -> u64 {
@@ -262,9 +262,9 @@ impl Consumers {
     /// transaction's, like an eviction, and takes effect at once.
     #[inline(never)]
     fn withhold(&mut self, effect: &Effect<'_>) -> bool {
-        let store = self.databases.store(effect.db);
+        let physical_db = self.databases.physical_db(effect.db);
         if let Change::Removed { key, cause: Cause::Evicted } = effect.change {
-            self.transactions.evicted(store, effect.slot, key);
+            self.transactions.evicted(physical_db, effect.slot, key);
             return false;
         }
         let active = self.transactions.active();
@@ -286,7 +286,7 @@ impl Consumers {
         journal.added_bytes += if self.is_recording { effect.added_len() } else { 0 };
         journal.record(has_consumers.then(|| Entry {
             change: replication::Change::of(effect, &mut self.scratch),
-            store,
+            physical_db,
             writer: self.readers.writer(),
             skips_watchers: self.watch.sleeps,
         }));
@@ -322,7 +322,7 @@ impl Consumers {
                 notify_watchers(&mut self.watch, &effect);
             }
             if self.is_recording {
-                self.record(&effect, entry.store, Some(&entry.change));
+                self.record(&effect, entry.physical_db, Some(&entry.change));
             }
             if !self.readers.is_idle() {
                 self.readers.set_writer(entry.writer);
@@ -359,10 +359,15 @@ impl Consumers {
         self.refresh_listeners();
     }
 
-    /// Records an effect on `store`, which its database had when it happened. A journal has it
+    /// Records an effect on `physical_db`, which its database had when it happened. A journal has it
     /// `encoded` already.
     #[inline(never)]
-    fn record(&mut self, effect: &Effect<'_>, store: u8, encoded: Option<&replication::Change>) {
+    fn record(
+        &mut self,
+        effect: &Effect<'_>,
+        physical_db: u8,
+        encoded: Option<&replication::Change>,
+    ) {
         let cause = match effect.change {
             Change::Removed { cause, .. } => Some(cause),
             _ => None,
@@ -381,9 +386,11 @@ impl Consumers {
                     if let Some((from_db, ref from, before)) = self.origin =>
                 {
                     let change = Change::Renamed { key, from_db, from, before };
-                    records.push(&Effect { db: store, change, ..*effect });
+                    records.push(&Effect { db: physical_db, change, ..*effect });
                 }
-                _ => records.push(&Effect { db: store, ..effect.shifted(self.wall_offset_ms) }),
+                _ => {
+                    records.push(&Effect { db: physical_db, ..effect.shifted(self.wall_offset_ms) })
+                }
             }
         }
         let group = effect.slot.group();

@@ -72,7 +72,8 @@ impl Shard {
             Some(_) => self.store.engine().prefetch(keys.iter().flatten()),
             None => self.prefetch_remote(&keys),
         }
-        let (mut remaining_keys, mut first_unexecuted) = (keys.iter(), None);
+        let mut remaining_keys = keys.iter();
+        let mut first_unexecuted = None;
         let times_all = batch.thresholds.is_some_and(|it| it.time_all());
         'runs: for (run, range) in runs {
             self.env.metrics.command_times.begin_run(batch.queued_ns, run.caller.cost_client());
@@ -130,7 +131,9 @@ impl Shard {
         key: Option<&Key<'_>>,
         wire: &mut impl Wire,
     ) {
-        let (forwarded, args, sender) = (&batch.requests[at], batch.args_of(at), (from, batch));
+        let forwarded = &batch.requests[at];
+        let args = batch.args_of(at);
+        let sender = (from, batch);
         let Some(spec) = forwarded.spec else { return self.answer_unknown(from, request) };
         // Matched by reference, as in `Shard::run_admitted`.
         let command = &spec.decode(packed_exec::command_of(spec, args));

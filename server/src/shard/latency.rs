@@ -130,8 +130,8 @@ fn record(env: &mut Env, store: &Store, request: &TimedRequest) {
 #[cold]
 fn record_delays(metrics: &mut Metrics, store: &Store, request: &TimedRequest) {
     let TimedRequest { arrived_ns, began_ns, ran_ns, ended_ns, causes, weight, .. } = *request;
-    let (before_ns, after_ns) =
-        (began_ns.saturating_sub(arrived_ns), ended_ns.saturating_sub(ran_ns));
+    let before_ns = began_ns.saturating_sub(arrived_ns);
+    let after_ns = ended_ns.saturating_sub(ran_ns);
     // A reply waits for the disk and for replicas at once, so only the disk's own times tell which was last.
     let disk_ns = store.aof().map_or(0, |aof| aof.recent_delay().as_nanos());
     let blame_disk = |cause, wait_ns: u64| match cause {

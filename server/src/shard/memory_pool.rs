@@ -72,7 +72,7 @@ pub(crate) struct Pool {
     /// The memory of the job data, as the shards last published it.
     job_bytes: CachePadded<AtomicU64>,
     /// The memory of each database with a reserve, as the shards last published it.
-    store_bytes: CachePadded<[AtomicU64; DATABASES_MAX]>,
+    physical_db_bytes: CachePadded<[AtomicU64; DATABASES_MAX]>,
     /// By shard.
     job_data: OnceLock<Box<[CachePadded<PublishedJobData>]>>,
     /// The request is for a value that fits only if spared items are evicted.
@@ -235,10 +235,10 @@ pub(crate) struct PoolHandle {
     pub(crate) shards: u64,
     /// The node has too little memory to limit the cluster (`replica_memory.rs`).
     pub(super) is_undersized: bool,
-    /// This shard's parts of the pool's `kept_bytes`, `job_bytes` and `store_bytes`.
+    /// This shard's parts of the pool's `kept_bytes`, `job_bytes` and `physical_db_bytes`.
     published_kept_bytes: u64,
     published_job_bytes: u64,
-    published_store_bytes: [u64; DATABASES_MAX],
+    published_physical_db_bytes: [u64; DATABASES_MAX],
     shard: usize,
 }
 
@@ -270,9 +270,9 @@ impl PoolHandle {
         }
     }
 
-    pub(super) fn exchange_store_bytes(&mut self, store: u8, bytes: u64) -> u64 {
-        let total = &self.pool.store_bytes[usize::from(store)];
-        publish(total, &mut self.published_store_bytes[usize::from(store)], bytes);
+    pub(super) fn exchange_physical_db_bytes(&mut self, physical_db: u8, bytes: u64) -> u64 {
+        let total = &self.pool.physical_db_bytes[usize::from(physical_db)];
+        publish(total, &mut self.published_physical_db_bytes[usize::from(physical_db)], bytes);
         total.load(Relaxed).saturating_sub(bytes)
     }
 

@@ -209,7 +209,7 @@ pub(crate) struct Journal {
     has_written: bool,
     /// How many of its effects count as changes.
     pub(crate) changes: u64,
-    /// Keys of its slots that were evicted, by store, each with the number of entries before that.
+    /// Keys of its slots that were evicted, by physical database, each with the number of entries before that.
     evicted: BTreeMap<(u8, Box<[u8]>), usize>,
     pub(crate) events: Vec<Event>,
     pub(crate) ready_keys: Vec<DbKey>,
@@ -226,8 +226,8 @@ pub(crate) struct Journal {
 /// An effect, with what its consumers need to know about its command.
 #[derive(Debug)]
 pub(crate) struct Entry {
-    /// The store that its database had at the time; the transaction may swap it later.
-    pub(crate) store: u8,
+    /// The physical database that its database had at the time; the transaction may swap it later.
+    pub(crate) physical_db: u8,
     pub(crate) change: Change,
     /// The client, if it wants no invalidations for its own writes.
     pub(crate) writer: Option<Reader>,
@@ -383,13 +383,13 @@ impl Participants {
     }
 
     /// Tells the transactions that have a key's slot that the key was evicted.
-    pub(crate) fn evicted(&mut self, store: u8, slot: Slot, key: &[u8]) {
+    pub(crate) fn evicted(&mut self, physical_db: u8, slot: Slot, key: &[u8]) {
         let is_held = self.locks.is_held(slot);
         let others = self.by_id.values_mut().take_while(|_| is_held);
         let journals = others.filter_map(|it| it.journal.as_deref_mut());
         for journal in journals.chain(self.active.as_deref_mut()) {
             if journal.locks.covers(slot, Mode::Shared) {
-                journal.evicted.insert((store, key.into()), journal.entries.len());
+                journal.evicted.insert((physical_db, key.into()), journal.entries.len());
             }
         }
     }
@@ -490,11 +490,11 @@ impl Journal {
         !self.evicted.is_empty()
     }
 
-    pub(crate) fn was_evicted(&self, store: u8, key: &[u8]) -> bool {
-        self.evicted.contains_key(&(store, Box::from(key)))
+    pub(crate) fn was_evicted(&self, physical_db: u8, key: &[u8]) -> bool {
+        self.evicted.contains_key(&(physical_db, Box::from(key)))
     }
 
-    /// The evicted keys, each with its store.
+    /// The evicted keys, each with its physical database.
     pub(crate) fn evicted_keys(&self) -> impl Iterator<Item = &(u8, Box<[u8]>)> {
         self.evicted.keys()
     }
@@ -509,7 +509,7 @@ impl Journal {
                         effect.change,
                         EngineChange::Flushed | EngineChange::Swapped { .. }
                     );
-                let key = || (entry.store, Box::from(effect.key().unwrap_or_default()));
+                let key = || (entry.physical_db, Box::from(effect.key().unwrap_or_default()));
                 is_exempt || self.evicted.get(&key()).is_none_or(|before| at >= *before)
             };
             entry.change.effects().filter(stands).map(move |effect| (entry, effect))

@@ -374,7 +374,7 @@ impl PolicyState {
     /// Protects the physical databases that `map` assigns to the kept ones. Returns whether they have changed.
     pub(crate) fn protect_kept(&mut self, map: DatabaseMap, dataset: &mut Dataset) -> bool {
         let physical_dbs: DatabaseSet =
-            self.kept_databases.iter().map(|db| map.store(db)).collect();
+            self.kept_databases.iter().map(|db| map.physical_db(db)).collect();
         if physical_dbs == self.kept_physical_dbs() {
             return false;
         }

@@ -76,7 +76,8 @@ impl SnapshotItems {
                 return Ok(None);
             };
             let mut visit = |key: &Key<'_>, item: &Item<'_>| add(&item.written(key));
-            self.export_from = engine.export_stores(SlotRange::ALL, from, READ_BYTES, &mut visit);
+            self.export_from =
+                engine.export_physical_dbs(SlotRange::ALL, from, READ_BYTES, &mut visit);
             return Ok(Some(items));
         };
         for effect in aof::effects(records, |_| {}) {

@@ -154,7 +154,7 @@ impl Replay {
             }
             if let Some(databases) = aof::database_map(bytes) {
                 self.databases = databases;
-                engine.find_kept_stores(databases);
+                engine.find_kept_physical_dbs(databases);
             }
         }
         // Prefetch, so that the cache misses overlap.

@@ -103,7 +103,7 @@ impl Store {
         let journal = participant.journal();
         if minds_eviction
             && journal.has_evictions()
-            && journal.was_evicted(self.engine.effects().databases.store(*db), key)
+            && journal.was_evicted(self.engine.effects().databases.physical_db(*db), key)
         {
             return Err(Stop::Evicted);
         }

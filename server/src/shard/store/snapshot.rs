@@ -109,7 +109,7 @@ impl Store {
         let until_ms = env.ctx.now_ms + STRING_LOCK_MS_MAX;
         self.snapshot_cursor.next = self
             .engine
-            .export_stores(slots, from, SNAPSHOT_STEP_BYTES, &mut |key, item| {
+            .export_physical_dbs(slots, from, SNAPSHOT_STEP_BYTES, &mut |key, item| {
                 if let ValueRef::Large(string) = item.value
                     && string.len() >= LOCKED_STRING_BYTES_MIN
                 {

@@ -183,7 +183,8 @@ fn a_client_blocked_through_another_node_comes_before_a_later_pop() {
     for pop in ["LPOP @", "BLPOP @ 0.001", "LMPOP 1 @ LEFT", "RPOPLPUSH @ {@}other"] {
         let mut sim = Sim::formed(1);
         let key = sim.key_on_node(1);
-        let (worker, producer) = (sim.connect_to(0), sim.connect_to(1));
+        let worker = sim.connect_to(0);
+        let producer = sim.connect_to(1);
         sim.send(worker, &format!("BLPOP {key} 0"));
         sim.advance_time(500);
         let replies = sim.request(producer, &format!("RPUSH @ job\n{pop}").replace('@', &key));
@@ -196,7 +197,8 @@ fn a_client_blocked_through_another_node_comes_before_a_later_pop() {
 fn a_pop_takes_what_the_blocked_clients_of_other_nodes_leave() {
     let mut sim = Sim::formed(1);
     let key = sim.key_on_node(1);
-    let (worker, producer) = (sim.connect_to(0), sim.connect_to(1));
+    let worker = sim.connect_to(0);
+    let producer = sim.connect_to(1);
     sim.send(worker, &format!("BRPOP {key} 0"));
     sim.advance_time(500);
     let requests = format!("RPUSH {key} a b c\nLPOP {key} 9");

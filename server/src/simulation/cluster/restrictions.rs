@@ -104,7 +104,8 @@ impl Bench {
         }
         let primary = sim.primary_of(&tag);
         let admin = sim.connect_to(primary);
-        let (idle, faults) = (Vec::new(), Vec::new());
+        let idle = Vec::new();
+        let faults = Vec::new();
         Self { sim, primary, tag, other_key, admin, idle, prefix_count: 0, faults }
     }
 
@@ -123,11 +124,13 @@ impl Bench {
         let prefix = format!("{}{}:", self.tag, self.prefix_count);
         *set_up += &with_keys(&example.set_up, &prefix);
         set_up.push('\n');
-        let (command, other) = (&example.request, &self.other_key);
+        let command = &example.request;
+        let other = &self.other_key;
         let keys: Vec<&str> = keys_of(command).collect();
         let script = |first_call: &str, first_key: &str| {
             let body = format!("{first_call} return redis.call(unpack(ARGV))");
-            let (count, keys) = (keys.len() + 1, keys.join(" "));
+            let count = keys.len() + 1;
+            let keys = keys.join(" ");
             format!("EVAL \"{body}\" {count} {first_key} {keys} {command}\nECHO end\n")
         };
         let request = match form {
@@ -186,7 +189,8 @@ impl Bench {
 
     /// Tries examples by every route. The restriction forbids all of them or none.
     fn try_under(&mut self, restriction: Restriction, examples: &[&Example]) {
-        let (mut trials, mut set_up) = (Vec::new(), String::new());
+        let mut trials = Vec::new();
+        let mut set_up = String::new();
         let is_forbidden = forbids(restriction, examples[0].spec);
         for example in examples {
             for form in forms_of(example) {
@@ -273,6 +277,7 @@ fn restrictions_hold_for_every_write_with_one_primary() {
 #[test]
 fn restrictions_hold_for_every_write_with_spread_primaries() {
     let (sim, _) = shared_log::cluster_with(1, 2, |_| {});
-    let (tag, other_key) = (format!("{{{}}}", sim.key_on_node(0)), sim.key_on_node(2));
+    let tag = format!("{{{}}}", sim.key_on_node(0));
+    let other_key = sim.key_on_node(2);
     Bench::new(sim, tag, other_key).check_every_write();
 }

@@ -339,7 +339,7 @@ fn admit_data_command(
     if minds_eviction
         && journal.has_evictions()
         && keys_of(command)
-            .any(|key| journal.was_evicted(store.consumers().databases.store(caller.db), key))
+            .any(|key| journal.was_evicted(store.consumers().databases.physical_db(caller.db), key))
     {
         return Err(Stop::Evicted);
     }
