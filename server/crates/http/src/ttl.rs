@@ -29,6 +29,11 @@ impl PartialSchema for Span {
 impl ToSchema for Span {}
 
 impl Span {
+    fn is_number(&self) -> bool {
+        let is_digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
+        self.0.is_number() || self.0.as_str().is_some_and(is_digits)
+    }
+
     /// Converts to milliseconds; `None` if empty. A number without a unit is multiplied by `unit_ms`.
     fn ms(&self, name: &str, unit_ms: u32) -> Result<Option<i64>, Problem> {
         let text = match &self.0 {
@@ -62,15 +67,18 @@ impl Span {
 }
 
 /// Returns the requested TTL in milliseconds: 0 for the node's default, -1 for no expiry, `None` if
-/// neither parameter is given. `ttlMs` takes precedence.
+/// neither parameter is given. `ttlMs` takes precedence, but `ttl` must still be a duration.
 pub(crate) fn requested_ttl_ms(
     ttl: Option<Span>,
     ttl_ms: Option<Span>,
 ) -> Result<Option<i64>, Problem> {
     let precise = ttl_ms.map(|span| span.ms("ttlMs", 1)).transpose()?.flatten();
-    match precise {
-        Some(span_ms) => Ok(Some(span_ms)),
-        None => Ok(ttl.map(|span| span.ms("ttl", 1000)).transpose()?.flatten()),
+    match (precise, ttl) {
+        (_, None) => Ok(precise),
+        (None, Some(span)) => span.ms("ttl", 1000),
+        // A response has both, so a client may send back a `ttl` of any size.
+        (Some(_), Some(span)) if span.is_number() => Ok(precise),
+        (Some(_), Some(span)) => span.ms("ttl", 1000).map(|_| precise),
     }
 }
 
@@ -85,6 +93,17 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn an_overridden_ttl_may_have_any_size_but_must_be_a_duration() {
+        let beside_ms = |ttl| requested_ttl_ms(Some(Span(ttl)), Some(Span(json!(7)))).ok();
+        for ttl in [json!(4_000_000_000_u64), json!("4000000000"), json!("2h"), json!("")] {
+            assert_eq!(beside_ms(ttl), Some(Some(7)));
+        }
+        for ttl in [json!([1]), json!({}), json!(true), json!("soon")] {
+            assert_eq!(beside_ms(ttl), None);
+        }
+    }
 
     #[test]
     fn ttl_accepts_seconds_and_duration_strings() {
