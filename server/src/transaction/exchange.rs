@@ -14,7 +14,7 @@ use smallvec::SmallVec;
 use velodrome_commands::{ErrorKind, ExecContext, PairLimits};
 use velodrome_config::Consistency;
 use velodrome_engine::DatabaseSet;
-use velodrome_ids::{ShardId, ShardRange, Slot};
+use velodrome_ids::{GroupId, ShardId, ShardRange, Slot};
 use velodrome_metrics::slow_log::Thresholds;
 use velodrome_protocol::command::Spec;
 use velodrome_protocol::resp::{ArgumentBuffer, Proto};
@@ -155,6 +155,13 @@ impl View {
             primaries.entry(shard).or_default().add(group);
         }
         primaries.into_iter().collect()
+    }
+
+    /// The groups that a shard is the primary of, with their epochs.
+    pub(super) fn epochs_of(&self, shard: ShardId) -> Vec<(GroupId, u32)> {
+        let groups = GroupId::all().zip(self.routes.cluster.iter().flat_map(|it| &it.groups));
+        let own = groups.filter(|(group, _)| self.routes.shard_of(group.first_slot()) == shard);
+        own.map(|(group, state)| (group, state.configuration.epoch)).collect()
     }
 
     /// The shards within a scope that can be reached.

@@ -115,7 +115,7 @@ impl Wait {
                 least.replicas = least.replicas.min(counts.replicas);
             }
             best.fsyncs = best.fsyncs.max(least.fsyncs);
-            // A shard counts only for the groups that it still has.
+            // The replicas' fsyncs come later, when the shard may have lost groups.
             if !asks_for_fsyncs || exchange.get().view.primaries(groups) == shards {
                 best.replicas = best.replicas.max(least.replicas);
             }
@@ -142,7 +142,7 @@ impl Wait {
     }
 
     /// Runs one round, unless the loss of a node interrupts it. Returns a reply for each shard, in
-    /// any order; `None` for one that cannot be reached or is late.
+    /// any order; `None` for one that cannot be reached, is late, or has other groups than expected.
     async fn ask(
         self,
         exchange: &ExchangeHandle,
@@ -161,11 +161,18 @@ impl Wait {
         exchange.get().begin_attempt();
         let attempt = exchange.get().attempt;
         let caller = Caller { proto: Proto::Resp2, ..caller };
+        let checker = Caller { consistency: Some(Consistency::One), ..caller };
         for &(shard, _) in shards {
             if !exchange.get().view.reaches(shard) {
                 continue;
             }
+            // A shard counts only for the groups that it is the primary of at that moment.
             let mut batch = TransactionBatch::default();
+            let kind = OpKind::CheckPrimary(exchange.get().view.epochs_of(shard));
+            let ticket = exchange.get().add_part();
+            let args = batch.args.push([&b""[..]].into_iter());
+            let check = Request { ticket, caller: checker, slot: NO_SLOT, args };
+            batch.ops.push(BatchOp { request: check, kind });
             let args = batch.args.push(words.iter().map(String::as_bytes));
             let request =
                 Request { ticket: exchange.get().add_part(), caller, slot: NO_SLOT, args };
@@ -178,10 +185,14 @@ impl Wait {
         if exchange.get().abort == Some(Abort::NodeLost) && exchange.get().now_ms < until_ms {
             return None;
         }
-        let replies = exchange.get().take_lone_replies(shards.len()).into_iter();
+        let mut replies = exchange.get().take_lone_replies(2 * shards.len());
         let is_final =
             |bytes: &Vec<u8>| !ErrorKind::of_reply(bytes).is_some_and(ErrorKind::is_retryable);
-        Some(replies.map(|it| it.filter(is_final)).collect())
+        let counts = replies.as_chunks_mut().0.iter_mut().map(|[check, counts]| {
+            let is_primary = check.as_ref().is_some_and(|it| !Encoded(it).is_error());
+            counts.take().filter(|it| is_final(it) && (is_primary || Encoded(it).is_error()))
+        });
+        Some(counts.collect())
     }
 
     fn counts_in(self, reply: Encoded<'_>) -> Counts {

@@ -277,10 +277,11 @@ impl Store {
         // A flush that finds nothing must still wait for an earlier one that too few replicas have.
         let groups = epochs.iter().map(|(group, _)| *group);
         let needs_all = request.caller.consistency == Some(Consistency::All);
+        let asks_replicas = request.caller.consistency != Some(Consistency::One);
         let doubtful = |it: &Self, env: &Env| {
             let is_settled =
                 |group: GroupId| group.slots().iter().all(|slot| it.is_settled(env, slot));
-            groups.filter(|group| needs_all || !is_settled(*group)).collect()
+            groups.filter(|group| asks_replicas && (needs_all || !is_settled(*group))).collect()
         };
         let prerequisites = self.replicate_request(env, &request.caller, doubtful);
         self.reply_after(env, &prerequisites, from, request, start, None);

@@ -9,6 +9,7 @@ use super::{CONTROL_MS, SimCluster, TestConn};
 use crate::limits::CHUNK_BYTES;
 use crate::session::wire::Wire;
 use crate::simulation::actor::{Actor, Argv, Reply, argv};
+use crate::simulation::seeds::each_seed;
 
 type Sim = SimCluster<Writer>;
 
@@ -102,6 +103,31 @@ fn wait_counts_the_replicas_while_other_clients_write() {
             }
         }
     }
+}
+
+/// The shard that is asked may not be the primary yet, or no longer.
+#[test]
+fn wait_counts_no_dead_replica_during_a_handover() {
+    each_seed("waits in a handover", 12, |seed| {
+        let mut sim = Sim::with_size(seed, false, CHUNK_BYTES, 3..=3, 2..=2);
+        sim.has_separate_logs = false;
+        sim.run_until("cluster formation", SimCluster::is_fully_replicated);
+        let key = sim.key_on_node(1);
+        sim.nodes[2] = None;
+        sim.restart_at_ms[2] = u64::MAX;
+        let clients: Vec<_> = (0..20).map(|number| sim.connect_to(number % 2)).collect();
+        for client in &clients {
+            assert_eq!(sim.request(*client, &format!("SET {key} 1")), "+OK");
+        }
+        let member = sim.nodes[1].as_ref().unwrap().member;
+        sim.commit(Change::Yield { member, is_yielding: true });
+        for client in &clients {
+            sim.send(*client, "WAIT 2 2000");
+            sim.advance_time(20);
+        }
+        clients.into_iter().for_each(|client| assert_eq!(sim.replies(client), ":1"));
+        assert_eq!(sim.primary_of(&key), 0);
+    });
 }
 
 #[test]
