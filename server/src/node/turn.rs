@@ -696,6 +696,7 @@ impl<W: Wire> Turn<W> {
         let (more, next_due_ms) = self.shard.maintain(&self.wire);
         let more = more | self.survey_heap();
         let snapshot_in_ms = self.shard.store.write_items(&mut self.shard.env, &self.wire);
+        let more = more | self.shard.end_snapshot_if_due(&mut self.wire);
         self.has_pending_maintenance =
             more | self.compression.exchange(&mut self.shard) | (snapshot_in_ms == Some(0));
         let now_ms = self.shard.env.ctx.now_ms;

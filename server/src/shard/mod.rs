@@ -50,6 +50,7 @@ pub(crate) mod restrictions;
 mod results;
 pub(crate) mod scripts;
 pub(crate) mod search;
+mod snapshot_end;
 pub(crate) mod store;
 pub(crate) mod worker;
 

@@ -487,6 +487,11 @@ async fn run_commands(
         Work::Relocate(databases) => {
             Box::pin(relocation::run(attempt, *databases, &mut reply)).await
         }
+        Work::EndSnapshot(snapshot) => {
+            // The first round takes the declared locks.
+            Box::pin(attempt.run_round()).await;
+            attempt.exchange.push(Action::EndSnapshot(*snapshot));
+        }
         Work::Resolve(_) => unreachable!("it has no commands of its own"),
     }
     (reply, None)

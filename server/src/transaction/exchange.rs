@@ -62,6 +62,8 @@ pub(crate) enum Action {
     AwaitLog(Durability, Request),
     /// Has another transaction finish an atomic commit.
     Resolve(Resolution),
+    /// Ends the snapshot with this id.
+    EndSnapshot(u64),
     /// Lets other work run first.
     Yield,
     /// Waits until the routes or the links may have changed, and renews the [`View`].

@@ -49,6 +49,8 @@ pub(crate) enum Work {
     Resolve(Box<Resolution>),
     /// Moves the keys of these databases to the slots that they should have.
     Relocate(Databases),
+    /// Ends the snapshot with this id between two transactions (`shard/snapshot_end.rs`).
+    EndSnapshot(u64),
 }
 
 /// An atomic commit that is not finished, and what is known of it.
@@ -123,6 +125,7 @@ impl Job {
                     .map(|(db, key)| (slots.select(*db).of(key), Mode::Exclusive))
                     .collect();
             }
+            Work::EndSnapshot(_) => declared.locks = LockSet::whole(Mode::Shared),
             Work::Resolve(_) | Work::Relocate(_) => {}
         }
         declared
@@ -133,7 +136,7 @@ impl Job {
         match self.work {
             Work::Command { spec, .. } => Some(spec),
             Work::Exec { .. } => velodrome_protocol::command::find(b"exec"),
-            Work::Serve(_) | Work::Resolve(_) | Work::Relocate(_) => None,
+            Work::Serve(_) | Work::Resolve(_) | Work::Relocate(_) | Work::EndSnapshot(_) => None,
         }
     }
 
@@ -149,6 +152,7 @@ impl Job {
             Work::Command { spec, .. } => spec.flags.contains(flags::WRITE),
             Work::Exec { queued, .. } => queued.flags.contains(flags::WRITE),
             Work::Serve(_) | Work::Resolve(_) | Work::Relocate(_) => true,
+            Work::EndSnapshot(_) => false,
         }
     }
 

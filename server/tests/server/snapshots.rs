@@ -17,6 +17,8 @@ use crate::durability::{SmallTmpfs, kill, stop};
 const BALLAST_KEYS: usize = 10_000;
 /// How many keys of each kind the history changes.
 const KEYS: usize = 50;
+/// How many are checked for a gap.
+const SNAPSHOTS: usize = 20;
 const STEPS_PER_PIPELINE: usize = 50;
 
 on_every_topology! {
@@ -117,6 +119,47 @@ impl History {
         // The next step may be there without its count.
         Self::run(connection, steps..steps + 1);
         assert!(found == counted || found == Self::state(&model), "{found}\nis not\n{counted}");
+    }
+}
+
+/// Two shards may log the forwarded writes of one pipeline in any order.
+#[test]
+fn a_snapshot_has_no_gap_in_a_pipeline() {
+    let keys = ["a", "b", "c", "d", "e", "f"];
+    let dir = tempfile::tempdir().expect("a directory");
+    let node = Node::start(Topology { shards: 2, ..Topology::DEFAULT }, &dir_args(&dir));
+    let connection = &mut node.connect();
+    History::begin(connection);
+    let mut pipe = redis::pipe();
+    keys.repeat(20).iter().for_each(|key| _ = pipe.incr(key, 1).ignore());
+    pipe.exec(connection).expect("the first counts");
+    let is_over = AtomicBool::new(false);
+    let copies: Vec<TempDir> = thread::scope(|scope| {
+        let mut writer = node.connect();
+        let (pipe, is_over) = (&pipe, &is_over);
+        scope.spawn(move || {
+            for _ in (0..1_000_000).take_while(|_| !is_over.load(Ordering::Relaxed)) {
+                pipe.exec(&mut writer).expect("INCR");
+            }
+        });
+        let copies = (0..SNAPSHOTS).map(|_| {
+            assert_eq!(send_command(connection, "SAVE"), "+OK");
+            let copy = tempfile::tempdir().expect("a directory");
+            for file in fs::read_dir(dir.path()).expect("the files").flatten() {
+                if file.path().is_file() {
+                    fs::copy(file.path(), copy.path().join(file.file_name())).expect("a copy");
+                }
+            }
+            copy
+        });
+        let copies = copies.collect();
+        is_over.store(true, Ordering::Relaxed);
+        copies
+    });
+    for copy in &copies {
+        let restored = Node::start(Topology::DEFAULT, &dir_args(copy));
+        let counts: Vec<u64> = restored.connect().mget(&keys).expect("MGET");
+        assert!(counts.is_sorted_by(|a, b| a >= b) && counts[0] <= counts[5] + 1, "{counts:?}");
     }
 }
 

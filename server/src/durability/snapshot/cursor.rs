@@ -20,6 +20,8 @@ pub(crate) struct SnapshotCursor {
     /// It waits in the lock queue of its next slot.
     pub(crate) awaits_lock: bool,
     pub(crate) saving: Option<SavedString>,
+    /// It has saved its items, and will end the snapshot once all other stores have too.
+    pub(crate) owes_end: bool,
 }
 
 impl SnapshotCursor {

@@ -28,6 +28,8 @@ pub(crate) struct ItemChunk {
     snapshot: u64,
     items: Records,
     is_last: bool,
+    /// The snapshot takes no change that follows it.
+    is_final: bool,
     /// Counts the chunks that the snapshot thread has not taken, wherever they wait.
     _permit: Arc<()>,
 }
@@ -50,6 +52,7 @@ pub(crate) struct Feed {
 struct Queue {
     id: u64,
     state: State,
+    has_final_chunk: bool,
     pieces: VecDeque<Piece>,
 }
 
@@ -89,6 +92,7 @@ impl Feed {
         let mut queue = self.queue.lock();
         assert_eq!(queue.state, State::Closed, "one snapshot runs at a time");
         (queue.id, queue.state) = (queue.id + 1, State::Open(self.stores));
+        queue.has_final_chunk = false;
         self.owed_bytes.store(0, Relaxed);
         self.open.store(queue.id * 2 + u64::from(has_changes), Release);
     }
@@ -124,7 +128,17 @@ impl Feed {
     /// Wraps items that have just been exported, for the node's log.
     pub(crate) fn chunk(&self, snapshot: u64, items: Records, is_last: bool) -> ItemChunk {
         self.owed_bytes.fetch_sub(items.len() as i64, Relaxed);
-        ItemChunk { snapshot, items, is_last, _permit: self.permits.clone() }
+        ItemChunk { snapshot, items, is_last, is_final: false, _permit: self.permits.clone() }
+    }
+
+    /// Whether a snapshot has the last chunk of all stores but one.
+    pub(crate) fn lacks_one_store(&self, snapshot: u64) -> bool {
+        self.queue.lock().state_of(snapshot) == State::Open(1)
+    }
+
+    /// The last chunk of that one store, which ends the snapshot exactly at its place in the node's log.
+    pub(crate) fn final_chunk(&self, snapshot: u64) -> ItemChunk {
+        ItemChunk { is_final: true, ..self.chunk(snapshot, Records::default(), true) }
     }
 
     /// Queues items. Returns their snapshot if it now has those of all stores, and awaits [`Feed::end`].
@@ -133,6 +147,7 @@ impl Feed {
         let State::Open(left) = queue.state_of(chunk.snapshot) else { return None };
         let left = left.checked_sub(chunk.is_last.into()).expect("each store ends once");
         queue.state = State::Open(left);
+        queue.has_final_chunk |= chunk.is_final;
         queue.pieces.push_back(Piece::Items(chunk));
         self.wake_thread();
         (left == 0).then_some(queue.id)
@@ -141,7 +156,9 @@ impl Feed {
     /// Queues changes, unless their snapshot has ended.
     pub(crate) fn add_changes(&self, snapshot: u64, changes: Records) {
         let mut queue = self.queue.lock();
-        if let State::Open(_) = queue.state_of(snapshot) {
+        if let State::Open(_) = queue.state_of(snapshot)
+            && !queue.has_final_chunk
+        {
             self.push_changes(&mut queue, changes);
         }
     }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use velodrome_engine::{DatabaseMap, ValueRef, export_position, export_slot};
-use velodrome_ids::{Slot, SlotRange};
+use velodrome_ids::{ShardId, Slot, SlotRange};
 use velodrome_transactions::{LockSet, Mode};
 
 use crate::durability::records::Records;
@@ -41,6 +41,17 @@ impl Store {
     pub(crate) fn resume_snapshot(&mut self, env: &mut Env, wire: &impl Wire) {
         (self.snapshot_cursor.awaits_lock, self.snapshot_cursor.paused_until_ns) = (false, 0);
         self.write_snapshot_step(env, wire);
+    }
+
+    /// The snapshot that this store must end now, because only its own last chunk is missing.
+    #[inline]
+    pub(crate) fn take_due_snapshot_end(&mut self, env: &Env) -> Option<u64> {
+        let snapshot = self.snapshot_cursor.snapshot.filter(|_| self.snapshot_cursor.owes_end)?;
+        if !env.node_state.snapshots.as_ref()?.feed().lacks_one_store(snapshot.id) {
+            return None;
+        }
+        self.snapshot_cursor.owes_end = false;
+        Some(snapshot.id)
     }
 
     /// Keeps the slot of a string locked until that is on disk. Returns whether it is still waiting.
@@ -127,7 +138,9 @@ impl Store {
         if is_last {
             self.save_positions(env, &mut items);
         }
-        env.log.save_items(env.ctx.now_ms, feed.chunk(snapshot.id, items, is_last));
+        let owes_end = is_last && snapshot.has_changes && ends_snapshots(env);
+        self.snapshot_cursor.owes_end = owes_end;
+        env.log.save_items(env.ctx.now_ms, feed.chunk(snapshot.id, items, is_last && !owes_end));
         self.update_recording();
         if is_last && Bug::ShortRecording.is_planted() {
             self.engine.effects_mut().unrecorded_slot = Some(Slot::FIRST);
@@ -136,4 +149,12 @@ impl Store {
         self.snapshot_cursor.paused_until_ns = now_ns + (now_ns - began_ns) * SNAPSHOT_PAUSE_FACTOR;
         if self.protect_string(env) { Some(1) } else { self.snapshot_cursor.next.map(|_| 0) }
     }
+}
+
+/// Whether this shard ends snapshots under a lock (`shard/snapshot_end.rs`). A stopping node has no writes.
+fn ends_snapshots(env: &Env) -> bool {
+    env.id == ShardId::FIRST
+        && env.node_state.shard_count() > 1
+        && !env.routes.is_clustered()
+        && env.node_state.snapshots.as_ref().is_some_and(|it| !it.is_final())
 }

@@ -367,6 +367,7 @@ impl Shard {
                 reply.bytes.extend_from_slice_copy(b"+OK\r\n");
                 self.env.log.defer(Condition::logged(durability), reply);
             }
+            Action::EndSnapshot(snapshot) => self.end_snapshot(snapshot),
             Action::RestartAt(position) => {
                 self.prepare_next_attempt(id);
                 *start = Start::At(position);
