@@ -281,13 +281,19 @@ pub(super) fn a_snapshot_alone_is_the_state_at_one_instant() {
             let answered: Vec<_> = producers.iter().map(|it| it.answered(node)).collect();
             thread.begin(node.rng.random()).expect("the disk works");
             wake_all(node);
+            // The thread wakes the shards whenever it takes records. Here that arrives as late as it can.
+            let mut is_wake_due = false;
             loop {
                 let is_idle = !node.step();
                 match thread.work().expect("the disk works") {
                     SnapshotStep::Published => break,
-                    SnapshotStep::Progressed if is_idle => wake_all(node),
-                    SnapshotStep::Waiting if is_idle => node.sleep(),
-                    SnapshotStep::Progressed | SnapshotStep::Waiting => {}
+                    SnapshotStep::Progressed => is_wake_due = true,
+                    SnapshotStep::Waiting => {}
+                }
+                if is_idle && std::mem::take(&mut is_wake_due) {
+                    wake_all(node);
+                } else if is_idle {
+                    node.sleep();
                 }
             }
             let recovered = restart(&disk.crashed(&mut node.rng), &producers);
