@@ -17,7 +17,7 @@ use crate::durability::{SmallTmpfs, kill, stop};
 const BALLAST_KEYS: usize = 10_000;
 /// How many keys of each kind the history changes.
 const KEYS: usize = 50;
-/// How many are checked for a gap.
+/// How many snapshots are checked for a gap in a pipeline.
 const SNAPSHOTS: usize = 20;
 const STEPS_PER_PIPELINE: usize = 50;
 
@@ -134,7 +134,7 @@ fn a_snapshot_has_no_gap_in_a_pipeline() {
     keys.repeat(20).iter().for_each(|key| _ = pipe.incr(key, 1).ignore());
     pipe.exec(connection).expect("the first counts");
     let is_over = AtomicBool::new(false);
-    let copies: Vec<TempDir> = thread::scope(|scope| {
+    let backups: Vec<TempDir> = thread::scope(|scope| {
         let mut writer = node.connect();
         let (pipe, is_over) = (&pipe, &is_over);
         scope.spawn(move || {
@@ -142,22 +142,22 @@ fn a_snapshot_has_no_gap_in_a_pipeline() {
                 pipe.exec(&mut writer).expect("INCR");
             }
         });
-        let copies = (0..SNAPSHOTS).map(|_| {
+        let backups = (0..SNAPSHOTS).map(|_| {
             assert_eq!(send_command(connection, "SAVE"), "+OK");
-            let copy = tempfile::tempdir().expect("a directory");
+            let backup = tempfile::tempdir().expect("a directory");
             for file in fs::read_dir(dir.path()).expect("the files").flatten() {
                 if file.path().is_file() {
-                    fs::copy(file.path(), copy.path().join(file.file_name())).expect("a copy");
+                    fs::copy(file.path(), backup.path().join(file.file_name())).expect("a backup");
                 }
             }
-            copy
+            backup
         });
-        let copies = copies.collect();
+        let backups = backups.collect();
         is_over.store(true, Ordering::Relaxed);
-        copies
+        backups
     });
-    for copy in &copies {
-        let restored = Node::start(Topology::DEFAULT, &dir_args(copy));
+    for backup in &backups {
+        let restored = Node::start(Topology::DEFAULT, &dir_args(backup));
         let counts: Vec<u64> = restored.connect().mget(&keys).expect("MGET");
         assert!(counts.is_sorted_by(|a, b| a >= b) && counts[0] <= counts[5] + 1, "{counts:?}");
     }
