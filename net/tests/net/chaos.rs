@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 use std::io::{ErrorKind, Read, Write};
-use std::net::{Shutdown, SocketAddr, TcpStream};
+use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpStream};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -134,6 +134,10 @@ impl Chaos {
         if live < PEERS_MAX {
             let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
             shrink_buffers(&socket);
+            // Peers are known by their addresses, and the kernel may reuse the port of one that has left.
+            let own_ip =
+                Ipv4Addr::from_bits(Ipv4Addr::LOCALHOST.to_bits() + self.peers.len() as u32);
+            socket.bind(&SocketAddr::from((own_ip, 0)).into()).unwrap();
             socket.connect(&self.addr.into()).unwrap();
             let stream = TcpStream::from(socket);
             stream.set_nonblocking(true).unwrap();
