@@ -3,6 +3,7 @@
 import base64
 import concurrent.futures
 import contextlib
+import functools
 import itertools
 import json
 import os
@@ -237,10 +238,10 @@ def in_and_back(velodrome: str) -> None:
 
 
 @contextlib.contextmanager
-def redis_cluster() -> Iterator[list[Node]]:
+def redis_cluster(variable: str) -> Iterator[list[Node]]:
     """Three primaries, and a replica of the first."""
     with contextlib.ExitStack() as stack:
-        nodes = [stack.enter_context(peer("REDIS_8", "--cluster-enabled", "yes")) for _ in range(4)]
+        nodes = [stack.enter_context(peer(variable, "--cluster-enabled", "yes")) for _ in range(4)]
         clients = [it.client(decode_responses=True) for it in nodes]
         for at, client in enumerate(clients):
             client.execute_command("CLUSTER", "SET-CONFIG-EPOCH", at + 1)
@@ -255,8 +256,8 @@ def redis_cluster() -> Iterator[list[Node]]:
         yield nodes
 
 
-def a_redis_cluster_moves_whole(velodrome: str) -> None:
-    with redis_cluster() as nodes, Node(NodeConfig(velodrome, shards=2), [f"--max-memory={256 + JOBS // 200}mb"]) as node:
+def a_redis_cluster_moves_whole(variable: str, velodrome: str) -> None:
+    with redis_cluster(variable) as nodes, Node(NodeConfig(velodrome, shards=2), [f"--max-memory={256 + JOBS // 200}mb"]) as node:
         source, target = redis.RedisCluster(nodes[0].host, nodes[0].port, protocol=2), node.client()
         source.mset_nonatomic({f"page:{it}": it for it in range(3000)})
         # Any address will do, also a replica's.
@@ -412,6 +413,102 @@ def an_export_postpones_large_keys(velodrome: str) -> None:
         succeeds(node, "import", url_of(target), "--verify")
 
 
+def fill_large(client: Any) -> None:
+    """A collection of each type, of 6 MB."""
+    for start in range(0, 3000, 100):
+        texts = {it: f"{it:02000}" for it in range(start, start + 100)}
+        pipeline = client.pipeline(transaction=False)
+        pipeline.rpush("list", *(text if it % 2 else "same" * 500 for it, text in texts.items()))
+        pipeline.sadd("set", *texts.values()).hset("hash", mapping=texts)
+        pipeline.zadd("zset", {text: it // 2 / 7 if it else "-inf" for it, text in texts.items()})
+        for it, text in texts.items():
+            pipeline.xadd("stream", {f"name {it % 3}": text, "number": it}, id=f"{it + 1}-1")
+        pipeline.execute()
+    for line in [
+        "EXPIRE set 10000",
+        "HEXPIRE hash 10000 FIELDS 2 7 2999",
+        "XGROUP CREATE stream busy 0",
+        "XGROUP CREATE stream idle 5",
+        "XGROUP CREATECONSUMER stream idle unused",
+        "XREADGROUP GROUP busy first COUNT 700 STREAMS stream >",
+        "XREADGROUP GROUP busy second COUNT 700 STREAMS stream >",
+        "XCLAIM stream busy second 0 3-1 IDLE 5000000 RETRYCOUNT 9",
+        "XDEL stream 2-1 3000-1",
+    ]:
+        client.execute_command(*line.split())
+
+
+def large_contents(client: Any) -> list[Any]:
+    info = client.xinfo_stream("stream")
+    pending = client.xpending_range("stream", "busy", "-", "+", 3000)
+    return [
+        client.lrange("list", 0, -1),
+        client.smembers("set"),
+        client.hgetall("hash"),
+        client.zrange("zset", 0, -1, withscores=True),
+        client.xrange("stream"),
+        [client.ttl("set") > 9000, *(it > 9000 for it in client.httl("hash", 7, 8, 2999))],
+        [info[it] for it in ("last-generated-id", "max-deleted-entry-id", "entries-added")],
+        [[it[name] for name in ("name", "consumers", "last-delivered-id", "entries-read")] for it in client.xinfo_groups("stream")],
+        [(it["message_id"], it["consumer"], it["times_delivered"], it["time_since_delivered"] // 1_000_000) for it in pending],
+    ]
+
+
+def large_collections_are_read_in_pages(velodrome: str) -> None:
+    with Cluster(velodrome, flags=lambda _: ["--max-memory=512mb"]) as cluster, peer("REDIS_8") as target:
+        client, other = cluster[0].client(protocol=2), target.client(protocol=2)
+        fill_large(client)
+        expected = large_contents(client)
+        for node in cluster[1], cluster[2]:
+            succeeds(node, "export", url_of(target), "--replace")
+            equal([ours == theirs for ours, theirs in zip(expected, large_contents(other))], [True] * len(expected))
+            succeeds(node, "import", url_of(target), "--verify")
+            succeeds(node, "export", str(file := node.directory / "export.rdb"), "--for", "redis8")
+            succeeds(node, "import", str(file), "--verify")
+            assert "cmdstat_dumpitem" not in (counts := node.client().info("commandstats")), counts
+        fetch = ["redis-cli", "-h", cluster[1].host, "-p", str(cluster[1].port), "--rdb", str(file)]
+        subprocess.run(fetch, check=True, capture_output=True, timeout=WAIT_MAX_S)
+        succeeds(cluster[1], "import", str(file), "--verify")
+
+
+def pages_of_different_moments_are_not_mixed(velodrome: str) -> None:
+    """A hash's counters are on all its pages, and change together."""
+    counters = [f"counter {it}" for it in range(50)]
+
+    def count(client: Any, stop: threading.Event) -> None:
+        for number in itertools.takewhile(lambda _: not stop.is_set(), range(10_000_000)):
+            pipeline = client.pipeline().hset("hash", mapping=dict.fromkeys(counters, number)).lmove("list", "list")
+            pipeline.zadd("zset", {number % 100: number}).sadd("set", number % 100).srem("set", (number + 50) % 100)
+            pipeline.xadd("stream", {"number": number}).xreadgroup("busy", "first", {"stream": ">"}, count=1).execute()
+
+    with (
+        Node(NodeConfig(velodrome, shards=2), ["--max-memory=512mb"]) as node,
+        Node(NodeConfig(velodrome), ["--max-memory=512mb"]) as loaded,
+        peer("REDIS_8") as target,
+        concurrent.futures.ThreadPoolExecutor() as pool,
+    ):
+        fill_large(client := node.client())
+        counting = pool.submit(count, node.client(), stop := threading.Event())
+        try:
+            eventually(lambda: client.hexists("hash", counters[0]), 20, "the counters change")
+            succeeds(node, "export", url_of(target))
+            equal(len(set(target.client().hmget("hash", counters))), 1)
+            for name, flags in ("exact", []), ("fuzzy", ["--fuzzy"]):
+                for server, words in (node, ["backup", *flags]), (loaded, ["restore"]):
+                    line = [velodrome, "cluster", *words, str(node.directory / name), f"--connect={server.host}:{server.port}"]
+                    subprocess.run(line, check=True, stdout=subprocess.DEVNULL, timeout=WAIT_MAX_S)
+                equal((len(set(loaded.client().hmget("hash", counters))), loaded.client().llen("list")), (1, 3000), name)
+                loaded.client().flushall()
+            with migration(node, "export", url_of(target), "--replace", "--follow", "--cutover") as running:
+                running.wait_for(QUESTION)
+                stop.set()
+                counting.result()
+                running.end(0, b"y\n")
+        finally:
+            stop.set()
+        succeeds(node, "import", url_of(target), "--verify")
+
+
 def blocked_clients_are_named(velodrome: str) -> None:
     with Node(NodeConfig(velodrome)) as node, peer() as valkey, concurrent.futures.ThreadPoolExecutor() as pool:
         for source, way in (valkey, "import"), (node, "export"):
@@ -467,9 +564,12 @@ CHECKS = {
     "in and back": in_and_back,
     "a failure": a_failure_leaves_the_source_writable,
     "the target of an export": an_export_checks_its_target,
-    "from a Redis Cluster": a_redis_cluster_moves_whole,
+    "from a Redis Cluster": functools.partial(a_redis_cluster_moves_whole, "REDIS_8"),
+    "from a Valkey Cluster": functools.partial(a_redis_cluster_moves_whole, "VALKEY"),
     "flushes during an export": an_export_outlives_flushes,
     "large keys in an export": an_export_postpones_large_keys,
+    "large collections in pages": large_collections_are_read_in_pages,
+    "large collections that change": pages_of_different_moments_are_not_mixed,
     "blocked clients": blocked_clients_are_named,
     "a managed source": a_managed_source_gets_advice_that_works,
     "a slow import": a_slow_import_stays_linked_and_explains_its_end,

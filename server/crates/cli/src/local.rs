@@ -42,7 +42,8 @@ pub(crate) struct Local {
     /// Number of nodes
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=NODES_MAX))]
     nodes: u16,
-    /// RESP port of the first node, which must be free. The others take the next free ports
+    /// RESP port of the first node. With the default, the others need the following ports;
+    /// otherwise they take the next free ones
     #[arg(long = "resp-port", alias = "port", value_name = "PORT", default_value_t = PORT_DEFAULT, value_parser = clap::value_parser!(u16).range(1..))]
     port: u16,
     /// Print the nodes as JSON once they are ready

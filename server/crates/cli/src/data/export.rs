@@ -1,6 +1,6 @@
 //! `data export`: writes the keys of a node or a whole cluster to an RDB file, while it serves.
 //!
-//! The keys are read with SCAN and DUMPITEM. Those that have changed since the beginning are written with the values
+//! The keys are read with SCAN and [`ItemReader`]. Those that have changed since the beginning are written with the values
 //! that [`PointInTime`] fetches instead. Without that, the file is *fuzzy*: each key is from another moment.
 
 use std::io::Write;
@@ -16,7 +16,7 @@ use super::cutover::CutoverOptions;
 use super::destination::{Destination, PartialFile, standard_output};
 use super::failover::retrying;
 use super::incompatible::Incompatible;
-use super::items::{Item, ItemReader, UNREADABLE_PAYLOAD};
+use super::items::{Item, ItemReader, UNREADABLE_PAYLOAD, read_whole};
 use super::keyspace::{Fingerprint, Fingerprinter, key_counts, libraries, scan};
 use super::live_export;
 use super::point_in_time::{Change, PointInTime, Saved};
@@ -282,8 +282,8 @@ impl Exporter<'_> {
                 let items = self.items.read_some(self.connection, &mut names)?;
                 // If one of them was changed before it was read, this has its earlier value.
                 self.copy_changes()?;
-                for (name, item) in items.iter().filter(|(_, item)| item.is_some()) {
-                    self.file.add(database, name, item.as_ref()).ok_or(UNREADABLE_PAYLOAD)?;
+                for (name, item) in items {
+                    self.add(database, &name, item)?;
                 }
                 emit(&mut self.file)?;
                 if names.is_empty() {
@@ -295,6 +295,18 @@ impl Exporter<'_> {
             }
             cursor = next;
         }
+    }
+
+    /// Writes a key that has been read, unless the file has its earlier value.
+    fn add(&mut self, database: u64, name: &[u8], mut item: Option<Item>) -> Result<(), Failure> {
+        if item.as_ref().is_some_and(|it| it.is_mixed) && !self.file.has_seen(database, name) {
+            item = read_whole(self.connection, name)?;
+            self.copy_changes()?;
+        }
+        if item.is_some() {
+            self.file.add(database, name, item.as_ref()).ok_or(UNREADABLE_PAYLOAD)?;
+        }
+        Ok(())
     }
 
     /// Writes the keys that have changed so far, as they were at the beginning.
@@ -364,6 +376,10 @@ impl<'a> KeyWriter<'a> {
             self.seen.entry(database).or_default().reserve(keys as usize);
             self.rdb.database(database, keys);
         }
+    }
+
+    fn has_seen(&self, database: u64, name: &[u8]) -> bool {
+        self.seen.get(&database).is_some_and(|it| it.contains(&self.fingerprinter.of(name)))
     }
 
     /// Returns `None` if the payload is invalid.

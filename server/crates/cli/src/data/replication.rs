@@ -6,7 +6,16 @@ use velodrome_protocol::resp::{Args, ArgumentBuffer};
 
 /// Whether a command changes nothing that Velodrome stores. BITCONVERT only makes a string a Roaring bitmap.
 pub(super) fn has_no_effect(args: Args<'_>) -> bool {
-    args.get(0).eq_ignore_ascii_case(b"BITCONVERT") || is_repeated_message(args)
+    args.get(0).eq_ignore_ascii_case(b"BITCONVERT")
+        || is_slot_assignment(args)
+        || is_repeated_message(args)
+}
+
+/// Valkey replicates CLUSTER SETSLOT, and runs it only once its replicas, an import among them, have acknowledged it.
+fn is_slot_assignment(args: Args<'_>) -> bool {
+    args.len() > 1
+        && args.get(0).eq_ignore_ascii_case(b"CLUSTER")
+        && args.get(1).eq_ignore_ascii_case(b"SETSLOT")
 }
 
 /// Whether this is an idempotent XADD that added nothing. Redis propagates it unchanged, whereas one that added an

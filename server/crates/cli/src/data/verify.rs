@@ -1,14 +1,15 @@
 //! `data import --verify`: compares the source's keys with the node's, and writes nothing.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use velodrome_commands::file::{digest, split_payload, string_digest};
 use velodrome_process::clock::wall_ms;
-use velodrome_protocol::resp::{Value, encode_command};
+use velodrome_protocol::resp::Value;
 
 use super::findings::Findings;
 use super::indexes::{Index, index_names};
+use super::items::{Item, ItemReader};
 use super::keyspace::{Fingerprint, Fingerprinter, key_counts, libraries, scan, shown_key};
 use super::sink::Sink;
 use crate::Failure;
@@ -22,6 +23,7 @@ const PIPELINE_KEYS_MAX: usize = 64;
 
 pub(super) struct Verifier {
     connection: Connection,
+    items: ItemReader,
     /// The part of the node that the source should cover: a glob pattern, and one database or all.
     scope: (String, Option<u64>),
     database: u64,
@@ -50,6 +52,7 @@ impl Verifier {
     ) -> Self {
         Self {
             connection,
+            items: ItemReader::new(),
             scope: (pattern.unwrap_or_else(|| "*".into()), database),
             database: database.unwrap_or(0),
             unchecked: Vec::new(),
@@ -117,19 +120,22 @@ impl Expected {
 
     /// How the node's reply to DUMPITEM differs, if it does.
     pub(super) fn difference(&self, reply: &Value<'_>, horizon_ms: u64) -> Option<&'static str> {
-        let [Value::Bulk(payload), expiry, flags] = reply.items() else {
+        self.item_difference(Item::parse(reply).flatten(), horizon_ms)
+    }
+
+    fn item_difference(&self, item: Option<Item>, horizon_ms: u64) -> Option<&'static str> {
+        let Some(Item { payload, expires_at_ms, client_flags, .. }) = item else {
             let has_expired = self.digest == Some(0)
                 || self.expires_at_ms.is_some_and(|at_ms| at_ms <= wall_ms() + EXPIRY_TOLERANCE_MS);
             return (!has_expired).then_some("missing on the node");
         };
         let found =
-            split_payload(payload).and_then(|(kind, object)| digest(kind, object, horizon_ms));
-        let has_same_expiry = match (self.expires_at_ms, expiry.as_count()) {
+            split_payload(&payload).and_then(|(kind, object)| digest(kind, object, horizon_ms));
+        let has_same_expiry = match (self.expires_at_ms, expires_at_ms) {
             (Some(one), Some(other)) => one.abs_diff(other) <= EXPIRY_TOLERANCE_MS,
             (one, other) => one == other,
         };
-        let has_same_flags =
-            self.client_flags == 0 || flags.as_count() == Some(self.client_flags.into());
+        let has_same_flags = self.client_flags == 0 || client_flags == self.client_flags;
         match () {
             () if found.is_none() || found != self.digest => Some("with a different value"),
             () if !has_same_expiry => Some("with a different TTL"),
@@ -191,12 +197,16 @@ impl Sink for Verifier {
     fn skip_expired(&mut self) {}
 
     fn flush(&mut self) -> Result<(), Failure> {
-        let (unchecked, mut requests) = (std::mem::take(&mut self.unchecked), Vec::new());
-        unchecked.iter().for_each(|(key, _)| encode_command(&mut requests, &[b"DUMPITEM", key]));
-        self.connection.send(&requests)?;
+        let unchecked = std::mem::take(&mut self.unchecked);
+        let mut names: Vec<Vec<u8>> = unchecked.iter().map(|(key, _)| key.clone()).collect();
+        let mut items = HashMap::new();
+        // The reader takes names from the end, so the first keys arrive first.
+        names.reverse();
         for (key, expected) in unchecked {
-            let compare = |reply: &Value<'_>| Some(expected.difference(reply, self.horizon_ms));
-            match self.connection.receive(compare)? {
+            while !items.contains_key(&key) && !names.is_empty() {
+                items.extend(self.items.read_some(&mut self.connection, &mut names)?);
+            }
+            match expected.item_difference(items.remove(&key).flatten(), self.horizon_ms) {
                 Some(difference) => self.record(difference, &key),
                 None => self.equal += 1,
             }

@@ -4,6 +4,7 @@
 //! type │ value │ version of the format │ CRC-64
 //! ```
 
+pub(crate) mod builder;
 pub(crate) mod compact;
 mod conversion;
 mod digest;

@@ -1,6 +1,6 @@
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
-use velodrome_protocol::resp::{Args, Span};
+use velodrome_protocol::resp::{Args, ReplyParser, Span, Value};
 
 use velodrome_collections::{Collection, Edits};
 
@@ -232,6 +232,46 @@ fn long_collections_are_restored_in_chunks() {
         // The first byte is the Redis encoding, which also depends on the collection's history.
         assert!(flat(kind, found.view().rows())[1..] == flat_form[1..], "{kind:?}");
     }
+}
+
+#[test]
+fn a_stream_built_from_replies_has_the_payload_of_dump() {
+    fn with_reply<T>(
+        client: &mut TestClient,
+        request: &str,
+        read: impl FnOnce(Value<'_>) -> T,
+    ) -> T {
+        // No word of these replies has a space.
+        let reply = client.send(request).replace(' ', "\r\n") + "\r\n";
+        read(ReplyParser::new().next(reply.as_bytes()).expect("valid").expect("complete").1)
+    }
+    let mut client = TestClient::new();
+    (1..=5)
+        .for_each(|it| _ = client.send(&format!("XADD k {it}-1 name{} text count {it}", it % 2)));
+    client.check(&[
+        ("XGROUP CREATE k busy 0", "+OK"),
+        ("XGROUP CREATE k idle 3", "+OK"),
+        ("XGROUP CREATECONSUMER k idle unused", ":1"),
+    ]);
+    client.send("XREADGROUP GROUP busy worker COUNT 3 STREAMS k >");
+    client.check(&[("XNACK k busy FAIL IDS 1 3-1", ":1"), ("XDEL k 2-1", ":1"), ("@ 70", "")]);
+
+    let now_ms = client.ctx.wall_ms();
+    let mut builder = with_reply(&mut client, "XINFO STREAM k FULL COUNT 1", |info| {
+        crate::StreamBuilder::new(&info).expect("the metadata")
+    });
+    with_reply(&mut client, "XRANGE k - +", |page| {
+        page.items().iter().for_each(|it| builder.entry(it).expect("an entry"));
+    });
+    with_reply(&mut client, "XPENDING k busy - + 10", |page| {
+        for pending in page.items() {
+            builder.pending_entry(b"busy", pending, now_ms).expect("a pending entry");
+        }
+    });
+    // Unlike XADD, RESTORE also lets the first entry share its field names.
+    let dumped = payload_of_key(&mut client);
+    assert_eq!(restore(&mut client, &dumped), "+OK\r\n");
+    assert_eq!(builder.finish(), Some(payload_of_key(&mut client)));
 }
 
 #[test]

@@ -9,18 +9,15 @@ use velodrome_protocol::resp::Value;
 use super::target::target_error;
 use crate::Failure;
 use crate::connection::{Connection, RequestError};
-use crate::data::items::Item;
+use crate::data::items::{Item, Pages, page_elements};
 use crate::data::keyspace::Fingerprinter;
-
-/// About this much of a list is read or pushed with one command.
-const PAGE_BYTES: usize = 1 << 20;
-const PAGE_ELEMENTS_MAX: usize = 10_000;
 
 /// A list without a TTL, as the target has it.
 pub(super) struct CopiedList {
     fingerprinter: Fingerprinter,
     /// A hash of each element.
     elements: Vec<u64>,
+    /// So many are read or pushed with one command.
     page_elements: usize,
 }
 
@@ -38,8 +35,7 @@ impl CopiedList {
         let fingerprinter = Fingerprinter::default();
         let elements = list_elements(&item.payload).filter(|_| item.expires_at_ms.is_none())?;
         let elements: Vec<u64> = elements.map(|it| fingerprinter.of(it)[0]).collect();
-        let page_elements =
-            (PAGE_BYTES * elements.len() / item.payload.len()).clamp(1, PAGE_ELEMENTS_MAX);
+        let page_elements = page_elements(elements.len(), item.payload.len());
         Some(Self { fingerprinter, elements, page_elements })
     }
 
@@ -79,30 +75,20 @@ impl CopiedList {
             self.elements.iter().copied().enumerate().rev().map(|(at, it)| (it, at)).collect();
         let (mut patch, mut hashes) = (Patch::default(), Vec::new());
         let length = node.call_with(&[b"LLEN", name], |it| it.as_count())? as usize;
-        for start in (0..length).step_by(self.page_elements) {
-            let range = [start, start + self.page_elements - 1].map(|it| it.to_string());
-            let request = [b"LRANGE", name, range[0].as_bytes(), range[1].as_bytes()];
-            node.call_with(&request, |page| {
-                for element in page.items() {
-                    let element = element.as_bytes()?;
-                    let hash = self.fingerprinter.of(element)[0];
-                    hashes.push(hash);
-                    if !patch.kept.is_empty() {
-                        match patch.tail.is_empty()
-                            && self.elements.get(patch.kept.end) == Some(&hash)
-                        {
-                            true => patch.kept.end += 1,
-                            false => patch.tail.push(element.to_vec()),
-                        }
-                    } else if let Some(&at) = positions.get(&hash) {
-                        patch.kept = at..at + 1;
-                    } else {
-                        patch.head.push(element.to_vec());
-                    }
+        Pages { node, name, page_elements: self.page_elements }.list(length, |element| {
+            let hash = self.fingerprinter.of(element)[0];
+            hashes.push(hash);
+            if !patch.kept.is_empty() {
+                match patch.tail.is_empty() && self.elements.get(patch.kept.end) == Some(&hash) {
+                    true => patch.kept.end += 1,
+                    false => patch.tail.push(element.to_vec()),
                 }
-                Some(())
-            })?;
-        }
+            } else if let Some(&at) = positions.get(&hash) {
+                patch.kept = at..at + 1;
+            } else {
+                patch.head.push(element.to_vec());
+            }
+        })?;
         Ok(Some((patch, hashes)))
     }
 

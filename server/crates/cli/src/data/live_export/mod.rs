@@ -22,7 +22,7 @@ use super::failover::retrying;
 use super::hold::{Server, Servers};
 use super::incompatible::Incompatible;
 use super::indexes::{Index, IndexTally};
-use super::items::ItemReader;
+use super::items::{ItemReader, read_whole};
 use super::keyspace::{key_counts, libraries, library_name, scan};
 use super::progress::Progress;
 use super::server::Url;
@@ -310,7 +310,13 @@ impl Exporter<'_> {
         let (mut count, mut duration) = (0, Duration::ZERO);
         while !names.is_empty() {
             let began = Instant::now();
-            let items = self.items.read_some(&mut self.node, &mut names)?;
+            let mut items = self.items.read_some(&mut self.node, &mut names)?;
+            for (name, item) in &mut items {
+                // With --follow, the change that has mixed it also causes another copy.
+                if item.as_ref().is_some_and(|it| it.is_mixed) && !self.options.follow {
+                    *item = read_whole(&mut self.node, name)?;
+                }
+            }
             let read = began.elapsed();
             self.target.write(database, &items, &mut self.incompatible)?;
             let both = began.elapsed();

@@ -19,7 +19,7 @@ const NO_STREAM: &str = "ERR The XGROUP subcommand requires the key to exist. No
                          the MKSTREAM option to create an empty stream automatically.";
 const BUSY_GROUP: &str = "BUSYGROUP Consumer Group name already exists";
 /// The number of entries that a group has read is not known.
-const UNKNOWN: u64 = u64::MAX;
+pub(super) const UNKNOWN: u64 = u64::MAX;
 /// Entries that XAUTOCLAIM scans for each one that it may claim.
 const ATTEMPTS_PER_CLAIM: u64 = 10;
 

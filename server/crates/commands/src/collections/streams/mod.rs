@@ -19,6 +19,7 @@
 //! So counting the entries in any range is a difference of two ranks. IDs are big-endian, and
 //! embedded names are escaped and end with two zero bytes, so byte order equals logical order.
 
+pub(crate) mod builder;
 mod cost;
 mod deletion;
 mod delivery;
