@@ -345,6 +345,35 @@ fn a_snapshot_under_writes_is_loaded_as_of_its_end() {
     }
 }
 
+/// One shard has most keys, so the others rename theirs after they have saved them.
+#[test]
+fn a_snapshot_keeps_large_values_that_are_renamed_while_it_is_written() {
+    const TAGS: [&str; 4] = ["a", "b", "c", "d"];
+    let dir = tempfile::tempdir().unwrap();
+    let http = HttpNode::start(&["--data-dir", dir.path().to_str().unwrap(), "--appendonly"]);
+    let redis = &mut http.node.connect();
+    let fill = "for i = 1, 100000 do redis.call('SET', KEYS[1] .. i, string.rep('x', 200)) end";
+    redis::cmd("EVAL").arg(&[fill, "1", "{many}"]).exec(redis).expect("a script");
+    for tag in TAGS {
+        redis::cmd("SET").arg(format!("{{{tag}}}0")).arg(vec![0_u8; 140_000]).exec(redis).unwrap();
+    }
+    std::thread::scope(|scope| {
+        let saving = scope.spawn(|| http.request("GET", "/save?file=busy", "").status);
+        for number in (0..2_000).take_while(|_| !saving.is_finished()) {
+            for tag in TAGS {
+                let rename = format!("RENAME {{{tag}}}{number} {{{tag}}}{}", number + 1);
+                assert_eq!(send_command(redis, &rename), "+OK");
+            }
+            // It limits the bytes that the renames add to the files.
+            send_command(redis, "BLPOP nothing 0.005");
+        }
+        assert_eq!(saving.join().unwrap(), 200);
+    });
+    send_command(redis, "FLUSHALL");
+    assert_eq!(http.request("GET", "/load?file=busy", "").status, 200);
+    assert_eq!(send_command(redis, "DBSIZE"), ":100004");
+}
+
 #[test]
 fn a_node_without_flags_saves_and_loads() {
     let http = HttpNode::start(&[]);

@@ -60,16 +60,9 @@ impl MemcachedStats {
         Event::NAMES.iter().copied().zip(self.0)
     }
 
-    /// The counts as text, for [`Self::add_text`].
-    #[must_use]
-    pub fn to_text(self) -> String {
-        self.0.map(|count| count.to_string()).join(" ")
-    }
-
     /// Adds another shard's counts.
-    pub fn add_text(&mut self, text: &str) {
-        let counts = text.split(' ').map(|count| count.parse().unwrap_or(0));
-        self.0.iter_mut().zip(counts).for_each(|(sum, count): (_, u64)| *sum += count);
+    pub fn merge(&mut self, other: &Self) {
+        self.0.iter_mut().zip(other.0).for_each(|(sum, count)| *sum += count);
     }
 }
 
@@ -83,7 +76,7 @@ mod tests {
         counts.add(Event::GetHit);
         counts.add(Event::AuthError);
         let mut sum = counts;
-        sum.add_text(&counts.to_text());
+        sum.merge(&counts);
         assert_eq!((sum.of(Event::GetHit), sum.of(Event::AuthError)), (2, 2));
         assert_eq!(sum.iter().filter(|(_, count)| *count > 0).count(), 2);
     }

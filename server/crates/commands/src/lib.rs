@@ -20,6 +20,7 @@ mod expire;
 mod get;
 mod growth;
 mod hyperloglog;
+pub mod json_text;
 mod key_counts;
 mod keyspace;
 mod large;
@@ -54,11 +55,13 @@ pub use collections::long::{
     Removal, is_long, is_long_read, may_be_long, merges_or_sorts, write_long_reply,
 };
 pub use collections::sort::sort_reads_other_slots;
+pub use collections::streams::builder::StreamBuilder;
 pub use collections::streams::entry_id;
 pub use collections::streams::fields::Schemas;
 pub use collections::streams::read::StreamQuery;
 pub use collections::{EXPIRING_HASH_FLAGS, WRONG_TYPE, flags_of, kind_of_flags};
 pub use counts::{Event, MemcachedStats};
+pub use dump::builder::PayloadBuilder;
 pub use dump::{
     CORRUPT_PAYLOAD, dump_functions, dump_item, file, packed_of_payload, parse_functions,
     restore_payload_of_packed, restore_payloads, restore_payloads_from_rdb,
@@ -90,7 +93,6 @@ pub use types::long::{LongPacked, may_be_long_on_short_value};
 pub use types::run::{Earlier, Reversal};
 pub use types::{
     BloomDefaults, JsonPath, JsonValue, PackedSettings, is_packed_type, module_types, modules,
-    plain_len,
 };
 
 use access::Access;

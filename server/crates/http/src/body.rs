@@ -11,13 +11,14 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use utoipa::ToSchema;
 
 use crate::guard::header_text;
+use crate::plain_json::PlainJson;
 use crate::problem::Problem;
 use crate::text::{folded, utf8_of};
 use crate::{field_names, parse_error};
@@ -151,15 +152,16 @@ fn read<T: DeserializeOwned>(bytes: &[u8], begin: u8) -> Result<T, Problem> {
         let expected_type = if begin == b'{' { "object" } else { "array" };
         return Err(Problem::bad_request(format!("The body must be a JSON {expected_type}")));
     }
-    // A valid body without unknown fields is read in one pass.
-    let (mut json, mut is_known) = (serde_json::Deserializer::from_slice(bytes), true);
-    if let Ok(body) = serde_ignored::deserialize(&mut json, |_| is_known = false)
-        && is_known
-        && json.end().is_ok()
+    let mut is_known = true;
+    if let Some(plain) = PlainJson::of(bytes)
+        && let Ok(body) = serde_ignored::deserialize(plain.root(), |_| is_known = false)
     {
+        if !is_known {
+            check_names::<T>(|| names_of(plain.root()))?;
+        }
         return Ok(body);
     }
-    check_names::<T>(bytes)?;
+    check_names::<T>(|| names_in(bytes))?;
     let mut json = serde_json::Deserializer::from_slice(bytes);
     let body = serde_path_to_error::deserialize(&mut json).map_err(parse_error::in_body)?;
     json.end().map_err(parse_error::in_syntax)?;
@@ -167,13 +169,15 @@ fn read<T: DeserializeOwned>(bytes: &[u8], begin: u8) -> Result<T, Problem> {
 }
 
 /// Rejects the unknown fields of a body that were meant to have an effect.
-fn check_names<T: DeserializeOwned>(bytes: &[u8]) -> Result<(), Problem> {
+fn check_names<T: DeserializeOwned>(
+    names: impl FnOnce() -> Option<Vec<String>>,
+) -> Result<(), Problem> {
     let known = field_names::of::<T>();
     if known.is_empty() {
         return Ok(());
     }
     // Malformed JSON is rejected later, with a better message.
-    let given = names_in(bytes).unwrap_or_default();
+    let given = names().unwrap_or_default();
     let given: Vec<&str> = given.iter().map(String::as_str).collect();
     if given.contains(&DATABASE) && !known.contains(&DATABASE) {
         return Err(Problem::bad_request(
@@ -185,7 +189,15 @@ fn check_names<T: DeserializeOwned>(bytes: &[u8]) -> Result<(), Problem> {
 
 /// The field names of a JSON object; `None` if the text is not one.
 pub(crate) fn names_in(text: &[u8]) -> Option<Vec<String>> {
-    let fields: BTreeMap<String, IgnoredAny> = serde_json::from_slice(text).ok()?;
+    if let Some(plain) = PlainJson::of(text) {
+        return names_of(plain.root());
+    }
+    let mut json = serde_json::Deserializer::from_slice(text);
+    names_of(&mut json).filter(|_| json.end().is_ok())
+}
+
+fn names_of<'de>(object: impl serde::Deserializer<'de>) -> Option<Vec<String>> {
+    let fields = BTreeMap::<String, IgnoredAny>::deserialize(object).ok()?;
     Some(fields.into_keys().collect())
 }
 

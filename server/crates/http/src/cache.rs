@@ -15,9 +15,10 @@ use velodrome_protocol::resp::Value;
 use crate::body::{JsonBody, LegacySuccess, OptionalJsonBody, PathParams, QueryParams};
 use crate::gateway::{Batch, Reply, bytes_of};
 use crate::guard::{header_text, reject_unverifiable_get};
+use crate::json_writer::Placeholder;
 use crate::problem::Problem;
 use crate::ttl::{Span, requested_ttl_ms, seconds};
-use crate::value::{AnyJson, Placeholder, StoredValue, json_of_collection, respond_with_values};
+use crate::value::{AnyJson, StoredValue, respond_with_values};
 use crate::{AppState, body, cluster, envelope};
 
 pub(crate) fn routes() -> OpenApiRouter<AppState> {
@@ -120,7 +121,7 @@ impl FetchedItem {
         };
         let flags = *flags as u32;
         let stored = match value {
-            Value::Array(fields) => StoredValue::from_json(json_of_collection(fields, flags)),
+            Value::Array(fields) => StoredValue::of_collection(fields, flags),
             value => StoredValue { bytes: reply.share(bytes_of(value)), flags },
         };
         let version = String::from_utf8_lossy(version.as_bytes()?).into_owned();

@@ -1,7 +1,8 @@
 //! Runs arbitrary commands over HTTP, for the dashboard's console and key browser.
 
 use axum::Json;
-use base64::prelude::{BASE64_STANDARD, Engine as _};
+use axum::response::Response;
+use base64::Engine as _;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as JsonValue, json};
 use utoipa::ToSchema;
@@ -12,7 +13,8 @@ use velodrome_protocol::resp::Value;
 
 use crate::AppState;
 use crate::body::JsonBody;
-use crate::gateway::{Batch, display_name, integer, spec_of, text};
+use crate::gateway::{Batch, Reply, display_name, integer, spec_of, text};
+use crate::json_writer::{BASE64, JsonWriter, Placeholder};
 use crate::problem::Problem;
 
 /// Maximum number of commands per request.
@@ -197,7 +199,7 @@ fn microseconds(value: Option<&Value<'_>>) -> f64 {
 }
 
 fn decoded(args: &[String]) -> Result<Vec<Vec<u8>>, Problem> {
-    let args: Result<_, _> = args.iter().map(|it| BASE64_STANDARD.decode(it)).collect();
+    let args: Result<_, _> = args.iter().map(|it| BASE64.decode(it)).collect();
     args.map_err(|_| {
         Problem::bad_request("Invalid Base64: encode every argument and the command name")
     })
@@ -224,7 +226,7 @@ fn to_typed_json(value: &Value<'_>) -> JsonValue {
         Value::Bulk(bytes) | Value::Verbatim { text: bytes, .. } => {
             match std::str::from_utf8(bytes) {
                 Ok(text) => json!({ "type": "text", "value": text }),
-                Err(_) => json!({ "type": "bytes", "base64": BASE64_STANDARD.encode(bytes) }),
+                Err(_) => json!({ "type": "bytes", "base64": BASE64.encode(bytes) }),
             }
         }
         Value::Null => json!({ "type": "null" }),
@@ -254,7 +256,8 @@ struct BinaryCommands {
 #[derive(Serialize, ToSchema)]
 struct BinaryReplies {
     /// One for each command: a string in Base64, a number, `null`, `{"error": …}`, or a list of these.
-    replies: Vec<JsonValue>,
+    #[schema(value_type = Vec<JsonValue>)]
+    replies: Placeholder,
 }
 
 /// Runs a pipeline of binary-safe commands, with Base64-encoded arguments and replies.
@@ -263,20 +266,26 @@ struct BinaryReplies {
 async fn binary(
     app: AppState,
     JsonBody(BinaryCommands { commands }): JsonBody<BinaryCommands>,
-) -> Result<Json<BinaryReplies>, Problem> {
+) -> Result<Response, Problem> {
     let batch =
         batch_of(&commands.iter().map(|args| decoded(args)).collect::<Result<Vec<_>, _>>()?)?;
     let replies = app.gateway.run(batch).await?;
-    let replies = replies.iter().map(|reply| in_base64(&reply.value())).collect();
-    Ok(Json(BinaryReplies { replies }))
+    let mut json = JsonWriter::for_replies(replies.iter().map(Reply::encoded_len).sum());
+    json.filled(&BinaryReplies { replies: Placeholder }, |json| {
+        json.array(&replies, |json, reply| write_in_base64(json, &reply.value()));
+    });
+    Ok(json.into_response())
 }
 
-fn in_base64(value: &Value<'_>) -> JsonValue {
+fn write_in_base64(json: &mut JsonWriter, value: &Value<'_>) {
     match value {
-        Value::Error(error) => json!({ "error": String::from_utf8_lossy(error) }),
-        Value::Integer(number) => json!(number),
-        Value::Array(values) => values.iter().map(in_base64).collect(),
-        other => json!(other.as_bytes().map(|bytes| BASE64_STANDARD.encode(bytes))),
+        Value::Error(error) => json.labelled("error", |json| json.lossy(error)),
+        Value::Integer(number) => json.number(*number),
+        Value::Array(values) => json.array(values, write_in_base64),
+        other => match other.as_bytes() {
+            Some(bytes) => json.base64(bytes),
+            None => json.raw("null"),
+        },
     }
 }
 

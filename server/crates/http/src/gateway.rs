@@ -143,6 +143,11 @@ impl Reply {
         }
     }
 
+    /// The length of its encoding.
+    pub(crate) fn encoded_len(&self) -> usize {
+        self.0.len()
+    }
+
     /// Returns `slice`, which must point into this reply, as `Bytes` without copying it.
     pub(crate) fn share(&self, slice: &[u8]) -> Bytes {
         self.0.slice_ref(slice)

@@ -16,9 +16,10 @@ use velodrome_protocol::resp::Value;
 use crate::body::{JsonBody, PathParams, QueryParams};
 use crate::cache::{FetchedItem, set_all};
 use crate::gateway::{Batch, Reply, integer, text};
+use crate::json_writer::Placeholder;
 use crate::problem::Problem;
 use crate::ttl::{Span, requested_ttl_ms, seconds};
-use crate::value::{AnyJson, Placeholder, StoredValue, respond_with_values};
+use crate::value::{AnyJson, StoredValue, respond_with_values};
 use crate::{AppState, cluster};
 
 /// Maximum number of keys in a request or a response.

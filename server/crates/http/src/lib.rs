@@ -44,6 +44,7 @@ mod gateway;
 mod guard;
 mod invitation;
 mod json_snapshot;
+mod json_writer;
 mod keyspace;
 mod lanes;
 mod listener;
@@ -52,6 +53,7 @@ mod nodes;
 mod observer;
 mod pages;
 mod parse_error;
+mod plain_json;
 mod pool;
 mod problem;
 mod queues;
@@ -63,6 +65,7 @@ mod upstash;
 mod value;
 
 use std::convert::Infallible;
+use std::mem::ManuallyDrop;
 use std::ops::Deref;
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -200,9 +203,11 @@ pub fn start(
         let gateway = Gateway::new(pool.sibling());
         let app = AppState { shared: shared.clone(), gateway };
         let thread = threads.push_mut(Arc::new(Thread::new(app, runtime.handle().clone()))).clone();
+        // If the thread cannot start, dropping the runtime within the caller's would panic.
+        let runtime = ManuallyDrop::new(runtime);
         let body = move || {
             init_thread();
-            runtime.block_on(thread.run());
+            ManuallyDrop::into_inner(runtime).block_on(thread.run());
         };
         let builder = std::thread::Builder::new().name("http".to_owned());
         handles.push(builder.spawn(body).map_err(failed)?);

@@ -1,15 +1,14 @@
 //! The routes of the Upstash REST protocol, for serverless runtimes that cannot open TCP
 //! connections.
 
+use std::borrow::Cow;
 use std::convert::Infallible;
 
-use axum::Json;
 use axum::extract::Request;
 use axum::http::{HeaderMap, Method, Uri};
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use base64::prelude::{BASE64_STANDARD, Engine as _};
 use futures_util::StreamExt;
 use percent_encoding::percent_decode_str;
 use serde_json::{Value as JsonValue, json};
@@ -20,6 +19,7 @@ use velodrome_protocol::resp::Value;
 use crate::body::{self, JsonArray, PathParams};
 use crate::gateway::{self, Batch, Reply};
 use crate::guard::reject_unverifiable_get;
+use crate::json_writer::JsonWriter;
 use crate::problem::Problem;
 use crate::value::AnyJson;
 use crate::{AppState, console, stopped};
@@ -48,7 +48,7 @@ async fn command(
     app: AppState,
     headers: HeaderMap,
     JsonArray(args): JsonArray<AnyJson>,
-) -> Result<Json<JsonValue>, Problem> {
+) -> Result<Response, Problem> {
     run_one(&app, batch_of(vec![args])?, &headers).await
 }
 
@@ -56,11 +56,7 @@ async fn command(
 #[utoipa::path(get, path = "/redis/{command}", tag = "Commands",
     params(("command" = String, Path, description = "Its percent-encoded arguments may follow, separated by slashes", example = "dbsize")),
     responses((status = 200, body = JsonValue), (status = 400, body = Problem)))]
-async fn command_in_path(
-    app: AppState,
-    uri: Uri,
-    headers: HeaderMap,
-) -> Result<Json<JsonValue>, Problem> {
+async fn command_in_path(app: AppState, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
     reject_unverifiable_get(&Method::GET, &headers)?;
     run_one(&app, batch_of_uri(&uri, None)?, &headers).await
 }
@@ -75,7 +71,7 @@ async fn command_in_path_with_body(
     uri: Uri,
     headers: HeaderMap,
     request: Request,
-) -> Result<Json<JsonValue>, Problem> {
+) -> Result<Response, Problem> {
     let body = body::bytes(request, &app).await?;
     run_one(&app, batch_of_uri(&uri, Some(&*body).filter(|body| !body.is_empty()))?, &headers).await
 }
@@ -115,9 +111,9 @@ async fn stream(app: &AppState, command: &str, name: &str) -> Result<Response, P
 
 /// The arguments are the path's segments, the body, and the names and values in the query.
 fn batch_of_uri(uri: &Uri, body: Option<&[u8]>) -> Result<Batch, Problem> {
-    let decode = |text| percent_decode_str(text).collect::<Vec<u8>>();
-    let mut args: Vec<Vec<u8>> = uri.path().split('/').skip(2).map(decode).collect();
-    args.extend(body.map(<[u8]>::to_vec));
+    let decode = |text| Cow::<[u8]>::from(percent_decode_str(text));
+    let mut args: Vec<_> = uri.path().split('/').skip(2).map(decode).collect();
+    args.extend(body.map(Cow::Borrowed));
     let is_option =
         |it: &&str| !it.is_empty() && !it.starts_with("db=") && !it.starts_with("_token=");
     let options = uri.query().unwrap_or_default().split('&').filter(is_option);
@@ -125,15 +121,15 @@ fn batch_of_uri(uri: &Uri, body: Option<&[u8]>) -> Result<Batch, Problem> {
     console::batch_of(&[args])
 }
 
-async fn run_one(
-    app: &AppState,
-    batch: Batch,
-    headers: &HeaderMap,
-) -> Result<Json<JsonValue>, Problem> {
+async fn run_one(app: &AppState, batch: Batch, headers: &HeaderMap) -> Result<Response, Problem> {
     let replies = app.gateway.run(batch).await?;
     match replies.first().map_or(Value::Null, Reply::value) {
         Value::Error(error) => Err(Problem::bad_request(String::from_utf8_lossy(error))),
-        value => Ok(Json(outcome(&value, wants_base64(headers)))),
+        value => {
+            let mut json = writer_for(&replies);
+            write_outcome(&mut json, &value, wants_base64(headers));
+            Ok(json.into_response())
+        }
     }
 }
 
@@ -146,9 +142,11 @@ async fn pipeline(
     app: AppState,
     headers: HeaderMap,
     JsonArray(commands): JsonArray<Vec<AnyJson>>,
-) -> Result<Json<Vec<JsonValue>>, Problem> {
+) -> Result<Response, Problem> {
     let (replies, base64) = (app.gateway.run(batch_of(commands)?).await?, wants_base64(&headers));
-    Ok(Json(replies.iter().map(|reply| outcome(&reply.value(), base64)).collect()))
+    let mut json = writer_for(&replies);
+    json.array(&replies, |json, reply| write_outcome(json, &reply.value(), base64));
+    Ok(json.into_response())
 }
 
 /// Runs several commands as one transaction.
@@ -160,7 +158,7 @@ async fn transaction(
     app: AppState,
     headers: HeaderMap,
     JsonArray(mut commands): JsonArray<Vec<AnyJson>>,
-) -> Result<Json<Vec<JsonValue>>, Problem> {
+) -> Result<Response, Problem> {
     commands.insert(0, vec![json!("MULTI").into()]);
     commands.push(vec![json!("EXEC").into()]);
     let (replies, base64) = (app.gateway.run(batch_of(commands)?).await?, wants_base64(&headers));
@@ -171,54 +169,62 @@ async fn transaction(
         let Some(Value::Error(error)) = refused else { return Err(Problem::bad_reply()) };
         return Err(Problem::bad_request(String::from_utf8_lossy(error)));
     }
-    Ok(Json(executed.items().iter().map(|reply| outcome(reply, base64)).collect()))
+    let mut json = writer_for(&replies);
+    json.array(executed.items(), |json, reply| write_outcome(json, reply, base64));
+    Ok(json.into_response())
 }
 
 fn batch_of(commands: Vec<Vec<AnyJson>>) -> Result<Batch, Problem> {
     let texts = |args: Vec<AnyJson>| args.into_iter().map(AnyJson::into_argument).collect();
-    console::batch_of(&commands.into_iter().map(texts).collect::<Vec<Vec<String>>>())
+    console::batch_of(&commands.into_iter().map(texts).collect::<Vec<Vec<Vec<u8>>>>())
 }
 
 fn wants_base64(headers: &HeaderMap) -> bool {
     headers.get("upstash-encoding").is_some_and(|encoding| encoding == "base64")
 }
 
-/// Converts a RESP reply to an Upstash response: an object with `result` or `error`.
-fn outcome(reply: &Value<'_>, base64: bool) -> JsonValue {
+fn writer_for(replies: &[Reply]) -> JsonWriter {
+    JsonWriter::for_replies(replies.iter().map(Reply::encoded_len).sum())
+}
+
+/// Writes a RESP reply as an Upstash response: an object with `result` or `error`.
+fn write_outcome(json: &mut JsonWriter, reply: &Value<'_>, base64: bool) {
     match reply {
-        Value::Error(error) => json!({ "error": String::from_utf8_lossy(error) }),
+        Value::Error(error) => json.labelled("error", |json| json.lossy(error)),
         // The Upstash client does not decode a top-level OK, but does decode every string in a list.
-        Value::Simple(b"OK") | Value::Bulk(b"OK") => json!({ "result": "OK" }),
-        other => json!({ "result": to_plain_json(other, base64) }),
+        Value::Simple(b"OK") | Value::Bulk(b"OK") => json.raw(r#"{"result":"OK"}"#),
+        other => json.labelled("result", |json| write_result(json, other, base64)),
     }
 }
 
-fn to_plain_json(value: &Value<'_>, base64: bool) -> JsonValue {
-    let text = |bytes: &[u8]| match base64 {
-        true => BASE64_STANDARD.encode(bytes).into(),
-        false => String::from_utf8_lossy(bytes).into(),
-    };
+fn write_result(json: &mut JsonWriter, value: &Value<'_>, base64: bool) {
+    let write_text = if base64 { JsonWriter::base64 } else { JsonWriter::lossy };
     match value {
-        Value::Integer(number) => (*number).into(),
+        Value::Integer(number) => json.number(*number),
         Value::Array(values) | Value::Set(values) => {
-            values.iter().map(|value| to_plain_json(value, base64)).collect()
+            json.array(values, |json, value| write_result(json, value, base64));
         }
         // An error nested in the result of a script or transaction.
-        Value::Error(error) => text(error),
-        other => other.as_bytes().map_or(JsonValue::Null, text),
+        Value::Error(error) => write_text(json, error),
+        other => match other.as_bytes() {
+            Some(bytes) => write_text(json, bytes),
+            None => json.raw("null"),
+        },
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::json_writer::written;
 
     #[test]
     fn results_are_plain_or_base64_except_a_top_level_ok() {
+        let outcome = |value, base64| written(|json| write_outcome(json, value, base64));
         let value = Value::Array(vec![Value::Simple(b"OK"), Value::Bulk(b"a"), Value::Null]);
-        assert_eq!(outcome(&value, false), json!({ "result": ["OK", "a", null] }));
-        assert_eq!(outcome(&value, true), json!({ "result": ["T0s=", "YQ==", null] }));
-        assert_eq!(outcome(&Value::Simple(b"OK"), true), json!({ "result": "OK" }));
-        assert_eq!(outcome(&Value::Error(b"ERR no"), true), json!({ "error": "ERR no" }));
+        assert_eq!(outcome(&value, false), r#"{"result":["OK","a",null]}"#);
+        assert_eq!(outcome(&value, true), r#"{"result":["T0s=","YQ==",null]}"#);
+        assert_eq!(outcome(&Value::Simple(b"OK"), true), r#"{"result":"OK"}"#);
+        assert_eq!(outcome(&Value::Error(b"ERR no"), true), r#"{"error":"ERR no"}"#);
     }
 }

@@ -5,30 +5,29 @@
 //! flags: all other JSON, and strings that look like integers.
 
 use std::collections::BTreeMap;
-use std::io::{self, Write};
+use std::fmt;
 use std::iter::zip;
 
-use axum::http::{HeaderValue, header};
-use axum::response::{IntoResponse, Response};
-use base64::prelude::{BASE64_STANDARD, Engine as _};
+use axum::response::Response;
 use bytes::Bytes;
-use serde::de::{Error as _, IgnoredAny};
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use serde_json::ser::Formatter;
+use serde::de::{self, Error as _, IgnoredAny, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
-use serde_json::{Value as Json, json};
+use serde_json::{Number, Value as Json};
 use utoipa::openapi::RefOr;
 use utoipa::openapi::schema::{ObjectBuilder, Schema, SchemaType};
 use utoipa::{PartialSchema, ToSchema};
 use velodrome_collections::{Kind, Row};
-use velodrome_commands::{IS_JSON, IS_TEXT, Schemas, entry_id, kind_of_flags, plain_len};
-use velodrome_protocol::resp::Value;
+use velodrome_commands::json_text::{is_plain, unescape, without_space};
+use velodrome_commands::{IS_JSON, IS_TEXT, Schemas, entry_id, kind_of_flags};
+use velodrome_protocol::resp::{Value, parse_i64};
 
 use crate::gateway::bytes_of;
+use crate::json_writer::JsonWriter;
+use crate::plain_json::VERBATIM;
 
-/// JSON within these limits is accepted by any parser.
-const PLAIN_DEPTH_MAX: usize = 100;
-const PLAIN_DIGITS_MAX: usize = 100;
+/// Room for the name and the punctuation around a value.
+const LABEL_BYTES: usize = 32;
 
 /// A value's stored bytes and client flags.
 pub(crate) struct StoredValue {
@@ -38,76 +37,49 @@ pub(crate) struct StoredValue {
 
 impl StoredValue {
     /// Text, which reads back as a JSON string even if it looks like a number.
-    pub(crate) fn text(text: String) -> Self {
-        Self { flags: if is_integer(&text) { IS_TEXT } else { 0 }, bytes: text.into() }
+    pub(crate) fn text(text: impl Into<Bytes>) -> Self {
+        let bytes = text.into();
+        Self { flags: if is_integer(&bytes) { IS_TEXT } else { 0 }, bytes }
     }
 
     /// Encodes JSON as a string value, with client flags where they are needed to restore its type.
     pub(crate) fn from_json(json: AnyJson) -> Self {
         match json.into_text() {
             Ok(text) => Self::text(text),
-            Err(json) => {
-                Self { flags: if is_integer(&json) { 0 } else { IS_JSON }, bytes: json.into() }
-            }
+            Err(json) => Self {
+                flags: if is_integer(json.as_bytes()) { 0 } else { IS_JSON },
+                bytes: json.into(),
+            },
         }
+    }
+
+    /// A collection as JSON. `elements` contains its members, or alternating names and values.
+    pub(crate) fn of_collection(elements: &[Value<'_>], flags: u32) -> Self {
+        let mut json = JsonWriter::new(elements.iter().map(|it| bytes_of(it).len() + 4).sum());
+        write_collection(&mut json, elements, kind_of_flags(flags));
+        Self { bytes: json.into_bytes().into(), flags: IS_JSON }
     }
 
     /// Converts it to JSON. Bytes that are not UTF-8 become an object with a `base64` field.
     pub(crate) fn json(&self) -> AnyJson {
-        let mut json = Vec::new();
-        // Writing to memory cannot fail.
-        _ = self.write_json(&mut json);
-        AnyJson(String::from_utf8(json).unwrap_or_default())
-    }
-
-    fn write_json(&self, out: &mut (impl Write + ?Sized)) -> io::Result<()> {
-        let is_json = |text| serde_json::from_str::<IgnoredAny>(text).is_ok();
-        match std::str::from_utf8(&self.bytes) {
-            Ok(text) if self.flags == IS_JSON && is_json(text) => out.write_all(&self.bytes),
-            Ok(text) if !is_integer(text) && plain_len(&self.bytes) == text.len() => {
-                ["\"", text, "\""].iter().try_for_each(|part| out.write_all(part.as_bytes()))
-            }
-            _ => Ok(serde_json::to_writer(out, &json_of_string(&self.bytes, self.flags))?),
-        }
+        let mut json = JsonWriter::new(self.bytes.len());
+        write_value(&mut json, &self.bytes, self.flags);
+        AnyJson(String::from_utf8(json.into_bytes()).unwrap_or_default())
     }
 }
 
-/// Stands for a stored value in the body that [`respond_with_values`] gets.
-pub(crate) struct Placeholder;
-
-/// Responds with a JSON body whose placeholders are these values, in order; `None` is `null`. They are copied
-/// once, whereas serde would first parse them, or escape them byte by byte.
+/// Responds with a JSON body whose placeholders are these values, in order; `None` is `null`.
 pub(crate) fn respond_with_values(
     body: &impl Serialize,
     values: &[Option<&StoredValue>],
 ) -> Response {
-    struct Filler<'a>(std::slice::Iter<'a, Option<&'a StoredValue>>);
-
-    impl Formatter for Filler<'_> {
-        fn write_byte_array<W: Write + ?Sized>(&mut self, out: &mut W, _: &[u8]) -> io::Result<()> {
-            match self.0.next() {
-                Some(Some(value)) => value.write_json(out),
-                _ => self.write_null(out),
-            }
-        }
-    }
-
-    let len = values.iter().map(|it| it.map_or(0, |it| it.bytes.len()) + 32).sum::<usize>();
-    let mut json = Vec::with_capacity(len + 256);
-    // Writing to memory cannot fail.
-    _ = body
-        .serialize(&mut serde_json::Serializer::with_formatter(&mut json, Filler(values.iter())));
-    let mut response = axum::body::Body::from(json).into_response();
-    response
-        .headers_mut()
-        .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    response
-}
-
-impl Serialize for Placeholder {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_bytes(b"")
-    }
+    let lens = values.iter().map(|it| it.map_or(0, |it| it.bytes.len()) + LABEL_BYTES);
+    let (mut json, mut values) = (JsonWriter::new(lens.sum()), values.iter());
+    json.filled(body, |json| match values.next() {
+        Some(Some(value)) => write_value(json, &value.bytes, value.flags),
+        _ => json.raw("null"),
+    });
+    json.into_response()
 }
 
 /// Any JSON value. It loses only its whitespace, so numbers keep their precision and objects their field order.
@@ -116,12 +88,32 @@ pub(crate) struct AnyJson(pub(crate) String);
 
 impl<'de> Deserialize<'de> for AnyJson {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        let (json, is_plain) = compact(<&RawValue>::deserialize(from)?.get());
-        if !is_plain {
+        from.deserialize_newtype_struct(VERBATIM, AnyJsonVisitor)
+    }
+}
+
+struct AnyJsonVisitor;
+
+impl<'de> Visitor<'de> for AnyJsonVisitor {
+    type Value = AnyJson;
+
+    fn expecting(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
+        to.write_str("any JSON value")
+    }
+
+    /// The text of a value in a plain body.
+    fn visit_str<E: de::Error>(self, json: &str) -> Result<AnyJson, E> {
+        Ok(AnyJson(json.to_owned()))
+    }
+
+    /// A value that serde_json is about to read.
+    fn visit_newtype_struct<D: Deserializer<'de>>(self, from: D) -> Result<AnyJson, D::Error> {
+        let json = without_space(<&RawValue>::deserialize(from)?.get().as_bytes());
+        if !is_plain(&json) {
             // Reject what a full parser would: lone surrogates, out-of-range numbers and excessive nesting.
-            serde_json::from_str::<Json>(&json).map_err(D::Error::custom)?;
+            serde_json::from_slice::<Json>(&json).map_err(D::Error::custom)?;
         }
-        Ok(Self(json))
+        String::from_utf8(json).map(AnyJson).map_err(D::Error::custom)
     }
 }
 
@@ -141,21 +133,18 @@ impl From<Json> for AnyJson {
 
 impl AnyJson {
     /// The contents of a string, or else the JSON itself.
-    fn into_text(self) -> Result<String, String> {
-        let Self(mut json) = self;
-        if !json.starts_with('"') {
-            return Err(json);
-        } else if json.contains('\\') {
-            return serde_json::from_str(&json).map_err(|_| json);
-        }
-        json.pop();
-        json.remove(0);
-        Ok(json)
+    fn into_text(self) -> Result<Vec<u8>, String> {
+        let Some(contents) = self.0.strip_prefix('"').and_then(|it| it.strip_suffix('"')) else {
+            return Err(self.0);
+        };
+        let mut text = Vec::with_capacity(contents.len());
+        unescape(contents.as_bytes(), contents.len(), &mut text);
+        Ok(text)
     }
 
     /// Converts the value to a command argument.
-    pub(crate) fn into_argument(self) -> String {
-        self.into_text().unwrap_or_else(|json| json)
+    pub(crate) fn into_argument(self) -> Vec<u8> {
+        self.into_text().unwrap_or_else(String::into_bytes)
     }
 
     /// Compares semantically: field order is ignored, but numbers are compared at full precision.
@@ -190,89 +179,68 @@ fn is_same(one: &RawValue, other: &RawValue) -> bool {
     }
 }
 
-/// Removes the insignificant whitespace of well-formed JSON. Also returns whether that is plain: without
-/// surrogates, exponents, very long numbers or deep nesting.
-fn compact(json: &str) -> (String, bool) {
-    let (bytes, mut compact) = (json.as_bytes(), String::with_capacity(json.len()));
-    let (mut at, mut copied, mut depth, mut is_plain) = (0, 0, 0, true);
-    while let Some(byte) = bytes.get(at) {
-        at += 1;
-        match byte {
-            b'"' => loop {
-                at += plain_len(&bytes[at..]) + 1;
-                let [b'\\', escape @ ..] = &bytes[at - 1..] else { break };
-                is_plain &= !matches!(escape, [b'u', b'd' | b'D', ..]);
-                at += 1;
-            },
-            b'0'..=b'9' => {
-                let len = bytes[at..].iter().take_while(|it| it.is_ascii_digit()).count();
-                at += len;
-                is_plain &= len < PLAIN_DIGITS_MAX && !matches!(bytes.get(at), Some(b'e' | b'E'));
-            }
-            b'[' | b'{' => {
-                depth += 1;
-                is_plain &= depth <= PLAIN_DEPTH_MAX;
-            }
-            b']' | b'}' => depth -= 1,
-            ..=b' ' => compact.push_str(&json[std::mem::replace(&mut copied, at)..at - 1]),
-            _ => {}
-        }
-    }
-    compact.push_str(&json[copied..]);
-    (compact, is_plain)
-}
-
-/// Converts a value that was not stored as JSON.
-fn json_of_string(bytes: &[u8], flags: u32) -> Json {
-    match std::str::from_utf8(bytes) {
-        Ok(text) if flags != IS_TEXT && is_integer(text) => {
-            text.parse().map_or(Json::Null, |number: i64| number.into())
-        }
-        Ok(text) => text.into(),
-        Err(_) => json!({ "base64": BASE64_STANDARD.encode(bytes) }),
+/// Any client can set the flags, so they do not prove that a value is JSON.
+fn write_value(json: &mut JsonWriter, bytes: &[u8], flags: u32) {
+    let is_json = |text| is_plain(bytes) || serde_json::from_str::<IgnoredAny>(text).is_ok();
+    match str::from_utf8(bytes) {
+        Ok(text) if flags == IS_JSON && is_json(text) => json.raw(text),
+        Ok(text) if flags != IS_TEXT && is_integer(bytes) => json.raw(text),
+        Ok(text) => json.string(text),
+        Err(_) => json.labelled("base64", |json| json.base64(bytes)),
     }
 }
 
-/// Converts a collection to JSON. `elements` contains its members, or alternating names and values.
-pub(crate) fn json_of_collection(elements: &[Value<'_>], flags: u32) -> AnyJson {
-    let json = |value| json_of_string(bytes_of(value), 0);
-    let field = |name: &[u8], value: &[u8]| {
-        (String::from_utf8_lossy(name).into_owned(), json_of_string(value, 0))
-    };
-    let pairs = elements.as_chunks().0.iter();
-    let entry = |schemas: &Schemas<'_>, row: Row<'_>| {
-        let (id, mut fields) = (entry_id(row.name)?.to_string(), Vec::new());
-        schemas.for_each(row.value, |text| fields.push(text.to_vec()));
-        let fields: Json = fields.as_chunks().0.iter().map(|[name, it]| field(name, it)).collect();
-        Some(json!({ "id": id, "fields": fields }))
-    };
-    let all: Json = match kind_of_flags(flags) {
-        Kind::Hash => pairs.map(|[name, value]| field(bytes_of(name), bytes_of(value))).collect(),
-        Kind::List | Kind::Set => elements.iter().map(json).collect(),
-        Kind::Sorted => pairs
-            .map(|[member, score]| json!({ "member": json(member), "score": number(json(score)) }))
-            .collect(),
+fn write_collection(json: &mut JsonWriter, elements: &[Value<'_>], kind: Kind) {
+    let pairs = elements.as_chunks().0.iter().map(|[one, other]| (bytes_of(one), bytes_of(other)));
+    match kind {
+        Kind::Hash => write_fields(json, pairs),
+        Kind::List | Kind::Set => {
+            json.array(elements, |json, it| write_value(json, bytes_of(it), 0))
+        }
+        Kind::Sorted => json.array(pairs, |json, (member, score)| {
+            json.raw(r#"{"member":"#);
+            write_value(json, member, 0);
+            json.raw(r#","score":"#);
+            write_score(json, score);
+            json.raw("}");
+        }),
         Kind::Stream => {
-            let rows = pairs.map(|[name, value]| Row::pair(bytes_of(name), bytes_of(value)));
+            let rows = pairs.map(|(name, value)| Row::pair(name, value));
             let schemas = Schemas::of(rows.clone());
-            rows.filter_map(|row| entry(&schemas, row)).collect()
+            let entries = rows.filter_map(|row| Some((entry_id(row.name)?, row.value)));
+            json.array(entries, |json, (id, packed)| {
+                let mut fields = Vec::new();
+                schemas.for_each(packed, |text| fields.push(text.to_vec()));
+                json.raw(r#"{"fields":"#);
+                write_fields(json, fields.as_chunks().0.iter().map(|[a, b]| (&a[..], &b[..])));
+                json.raw(r#","id":"#);
+                json.string(&id.to_string());
+                json.raw("}");
+            });
         }
-    };
-    all.into()
+    }
 }
 
-/// Converts a sorted-set score to a JSON number. Infinite scores remain strings.
-fn number(score: Json) -> Json {
-    if let Some(integer) = score.as_str().and_then(|text| text.parse::<i64>().ok()) {
-        return integer.into();
+/// Writes an object, sorted by name. Of names that are equal as text, the last one counts.
+fn write_fields<'a>(json: &mut JsonWriter, fields: impl Iterator<Item = (&'a [u8], &'a [u8])>) {
+    let fields: BTreeMap<_, _> =
+        fields.map(|(name, value)| (String::from_utf8_lossy(name), value)).collect();
+    json.object(fields, |json, value| write_value(json, value, 0));
+}
+
+/// Writes a sorted-set score as a number. Infinite scores remain strings.
+fn write_score(json: &mut JsonWriter, score: &[u8]) {
+    let text = str::from_utf8(score).unwrap_or_default();
+    let integer = text.parse::<i64>().ok().map(Number::from);
+    match integer.or_else(|| Number::from_f64(text.parse().ok()?)) {
+        Some(number) => json.number(number),
+        None => write_value(json, score, 0),
     }
-    let fraction = score.as_str().and_then(|text| text.parse().ok());
-    fraction.and_then(serde_json::Number::from_f64).map_or(score, Json::Number)
 }
 
 /// Whether INCR would accept this text as an integer.
-fn is_integer(text: &str) -> bool {
-    text.parse::<i64>().is_ok_and(|number| number.to_string() == text)
+fn is_integer(text: &[u8]) -> bool {
+    parse_i64(text).is_some()
 }
 
 #[cfg(test)]
@@ -322,6 +290,8 @@ mod tests {
             (b"007", 0, r#""007""#),
             (b"{}", 0, r#""{}""#),
             (b"broken", IS_JSON, r#""broken""#),
+            (br#"[1],"a":[2]"#, IS_JSON, r#""[1],\"a\":[2]""#),
+            (b"[1e999]", IS_JSON, "[1e999]"),
             (b"\xff", 1, r#"{"base64":"/w=="}"#),
         ] {
             assert_eq!(StoredValue { bytes: bytes.into(), flags }.json().0, json);
@@ -332,6 +302,7 @@ mod tests {
     fn collections_are_objects_and_arrays() {
         for (kind, parts, json) in [
             (Kind::Hash, &["a", "1", "b", "x"][..], r#"{"a":1,"b":"x"}"#),
+            (Kind::Hash, &["b", "\"", "a", "01"], r#"{"a":"01","b":"\""}"#),
             (Kind::List, &["1", "x"], r#"[1,"x"]"#),
             (Kind::Set, &[], "[]"),
             (
@@ -341,7 +312,8 @@ mod tests {
             ),
         ] {
             let parts: Vec<_> = parts.iter().map(|part| Value::Bulk(part.as_bytes())).collect();
-            assert_eq!(json_of_collection(&parts, velodrome_commands::flags_of(kind)).0, json);
+            let stored = StoredValue::of_collection(&parts, velodrome_commands::flags_of(kind));
+            assert_eq!(stored.json().0, json);
         }
     }
 

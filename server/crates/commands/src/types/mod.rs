@@ -23,7 +23,6 @@ use velodrome_protocol::resp::Encoder;
 pub use self::bloom::BloomDefaults;
 pub(crate) use self::interface::{Outcome, Pace, PackedType, Request};
 pub use self::json::reader::{JsonPath, JsonValue};
-pub use self::json::string::plain_len;
 use crate::Failure;
 
 macro_rules! packed_types {

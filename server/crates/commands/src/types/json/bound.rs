@@ -9,6 +9,8 @@ use crate::limits::{JSON_PATH_BYTES_MAX, PACKED_SHORT_BYTES_MAX};
 
 /// One pass over the densest text, for each byte.
 const PASS_NS: usize = 25;
+/// The same for a command that only skips and copies text, and visits no children one by one.
+const SKIP_NS: usize = 10;
 /// The same for a wildcard, a slice, a filter or a descent, and what each byte of the arguments adds.
 const SPREAD_NS: usize = 2560;
 const ARGUMENT_NS: usize = 64;
@@ -76,15 +78,20 @@ pub(super) fn work_ns(name: &str, args: Args<'_>, value_len: usize) -> usize {
             let objects = memchr::memchr_iter(b'{', args.get(1)).count();
             (len, rounds) = (value_len + args_len, Some(2 + objects));
         }
-        "json.numincrby" | "json.nummultby" | "json.toggle" | "json.type" | "json.arrappend"
-        | "json.arrlen" | "json.objlen" => rounds = Some(1),
         "json.resp" | "json.arrindex" => rounds = None,
         _ => {}
     }
     let byte_ns = match (Reach::of_command(name, args), rounds) {
-        (Reach::One(passes), Some(rounds)) => passes * rounds * PASS_NS,
+        (Reach::One(passes), Some(paths)) if name == "json.get" => passes * paths * SKIP_NS,
+        (Reach::One(passes), Some(rounds)) if reads_match(name) => passes * rounds * PASS_NS,
+        (Reach::One(passes), Some(_)) => passes * SKIP_NS,
         (Reach::One(_), None) | (Reach::Many, Some(..=2)) => SPREAD_NS + args_len * ARGUMENT_NS,
         _ => usize::MAX,
     };
     len.saturating_mul(byte_ns).saturating_add(2 * args_len * PASS_NS)
+}
+
+/// Whether a command goes through the members or the escapes of its match.
+fn reads_match(name: &str) -> bool {
+    matches!(name, "json.merge" | "json.objkeys" | "json.strlen" | "json.strappend")
 }

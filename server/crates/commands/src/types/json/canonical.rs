@@ -11,9 +11,9 @@ use velodrome_protocol::resp::Args;
 use super::meter::{Meter, TooMuchWork};
 use super::node::Node;
 use super::number::Number;
-use super::string::{SHORT_ESCAPES, escape, plain_len};
 use crate::Failure;
 use crate::budget::OverBudget;
+use crate::json_text::{SHORT_ESCAPES, escape_byte, plain_len};
 use crate::limits::{JSON_DEPTH_MAX, JSON_DIGITS_MAX, PACKED_STEP_BYTES};
 
 pub(super) const NOT_UTF8: &str = "Couldn't parse as UTF-8 string";
@@ -276,8 +276,9 @@ impl Parser<'_> {
                     return Ok(true);
                 }
                 b'\\' => {
-                    let character = self.escaped()?;
-                    escape(character.encode_utf8(&mut [0; 4]).as_bytes(), &mut self.value.text);
+                    for byte in self.escaped()?.encode_utf8(&mut [0; 4]).bytes() {
+                        escape_byte(byte, &mut self.value.text);
+                    }
                 }
                 0..b' ' => {
                     let reason = "control character (\\u0000-\\u001F) found while parsing a string";

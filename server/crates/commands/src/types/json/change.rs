@@ -261,8 +261,8 @@ async fn trim(
     let (mut elements, mut kept_text) = (array.children(), end..end);
     if !kept.is_empty() {
         let first = elements.nth(kept.start, meter).await?.expect("it was counted");
-        for _ in 1..kept.len() {
-            elements.next(meter).await?;
+        if let Some(between) = kept.len().checked_sub(2) {
+            elements.nth(between, meter).await?;
         }
         kept_text = first.start()..elements.end(meter).await?;
     }

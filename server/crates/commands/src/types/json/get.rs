@@ -8,9 +8,9 @@ use super::canonical::NOT_UTF8;
 use super::meter::Meter;
 use super::node::take_token;
 use super::path::Path;
-use super::string::quote;
 use super::{NO_PATH, check_format, wrong_arity};
 use crate::Failure;
+use crate::json_text::quote;
 use crate::limits::JSON_PATH_BYTES_MAX;
 use crate::types::{Outcome, Request};
 

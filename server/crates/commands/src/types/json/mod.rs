@@ -4,11 +4,11 @@
 //!
 //! - no white space, and at most [`JSON_DEPTH_MAX`](crate::limits::JSON_DEPTH_MAX) levels;
 //! - members in the order in which they were added, each name once;
-//! - numbers and strings in one spelling (`number.rs`, `string.rs`), so equal names have equal bytes.
+//! - numbers and strings in one spelling (`number.rs`, `json_text/quoting.rs`), so equal names have equal bytes.
 //!
 //! All input passes `canonical.rs`, and all other code trusts the text. A path is evaluated by
-//! skipping over it (`node.rs`), so it takes time in proportion to the text before its match. A read
-//! copies the matches, and a write turns them into splices (`edits.rs`). Every loop counts its work
+//! skipping over it in blocks (`node.rs`), so it takes time in proportion to the text before its match.
+//! A read copies the matches, and a write turns them into splices (`edits.rs`). Every loop counts its work
 //! on the command's `Meter`.
 
 mod bound;
@@ -28,7 +28,7 @@ mod query;
 mod rdb;
 pub(super) mod reader;
 mod set;
-pub(super) mod string;
+mod string;
 #[cfg(test)]
 mod tests;
 mod update;

@@ -5,14 +5,13 @@ use std::ops::Range;
 use velodrome_collections::steps::sort_by;
 
 use super::meter::{Meter, TooMuchWork};
-use super::string::{flat_len, plain_len};
 use crate::Failure;
+use crate::json_text::{Offsets, Scan, short_string_len};
 use crate::memos::ArraySpan;
 
-/// Skipping a bracket, an escape or the end of a string.
-const MARK_NS: usize = 16;
-/// Bytes that are skipped at once. All of them may be marks.
+/// Bytes that are skipped at once, and the same backwards.
 const SKIPPED_BYTES_MAX: usize = 16 << 10;
+const REVERSED_BYTES_MAX: usize = 1 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -100,11 +99,24 @@ impl<'a> Node<'a> {
 
     /// The number of its children, and the offset of the bracket or brace that follows them.
     pub(super) async fn count(self, meter: &mut Meter) -> Result<(usize, usize), TooMuchWork> {
-        let (mut children, mut count) = (self.children(), 0);
-        while children.next(meter).await?.is_some() {
-            count += 1;
-        }
-        Ok((count, children.at))
+        let (first, mut commas) = (self.start + 1, 0);
+        let count = |more: Offsets| {
+            commas += more.len();
+            None
+        };
+        let end = skip_children(self.text, first, count, meter).await?;
+        Ok((commas + usize::from(end > first), end))
+    }
+
+    /// Its last child, found in one pass.
+    pub(super) async fn last(self, meter: &mut Meter) -> Result<Option<Self>, TooMuchWork> {
+        let mut children = self.children();
+        let note_last = |commas: Offsets| {
+            children.at = commas.last().unwrap_or(children.at);
+            None
+        };
+        skip_children(self.text, self.start + 1, note_last, meter).await?;
+        children.next(meter).await
     }
 
     /// The same for a memo.
@@ -131,8 +143,8 @@ impl<'a> Node<'a> {
                 b']' | b'}' => depth += 1,
                 _ => {}
             }
-            if (end - at).is_multiple_of(SKIPPED_BYTES_MAX / MARK_NS) {
-                meter.advance(2 * SKIPPED_BYTES_MAX / MARK_NS).await?;
+            if (end - at).is_multiple_of(REVERSED_BYTES_MAX) {
+                meter.advance(2 * REVERSED_BYTES_MAX).await?;
             }
         }
     }
@@ -143,13 +155,14 @@ impl<'a> Node<'a> {
         name: &[u8],
         meter: &mut Meter,
     ) -> Result<Option<Self>, TooMuchWork> {
+        // A name ends with its only unescaped quote, so it is the prefix of no other.
+        let has_name = |start: usize| self.text[start..].starts_with(name);
         let mut members = self.children();
-        loop {
-            match members.next(meter).await? {
-                Some(member) if member.name() != name => {}
-                found => return Ok(found),
-            }
+        if !has_name(members.at) {
+            let find = |mut commas: Offsets| commas.find(|comma| has_name(comma + 1));
+            members.at = skip_children(self.text, members.at, find, meter).await?;
         }
+        members.next(meter).await
     }
 
     /// Its members, sorted by name.
@@ -202,10 +215,19 @@ impl<'a> Children<'a> {
         count: usize,
         meter: &mut Meter,
     ) -> Result<Option<Node<'a>>, TooMuchWork> {
-        for _ in 0..count {
-            if self.next(meter).await?.is_none() {
-                return Ok(None);
-            }
+        if count > 0 {
+            let text = self.parent.text;
+            let is_first = !self.is_at_child && text[self.at] != b',';
+            let mut skipped = count - usize::from(is_first);
+            let find = |mut commas: Offsets| match skipped.checked_sub(commas.len()) {
+                Some(left) => {
+                    skipped = left;
+                    None
+                }
+                None => commas.nth(skipped),
+            };
+            self.at = skip_children(text, self.at, find, meter).await?;
+            self.is_at_child = false;
         }
         self.next(meter).await
     }
@@ -240,57 +262,43 @@ pub(super) async fn take_token<'a>(
 
 #[inline]
 async fn value_end(text: &[u8], start: usize, meter: &mut Meter) -> Result<usize, TooMuchWork> {
-    let mut skip = Skip { at: start, depth: 0, is_in_string: false };
+    let rest = &text[start..];
+    let len = match text[start] {
+        b'[' | b'{' => return Ok(skip_children(text, start + 1, |_| None, meter).await? + 1),
+        b'"' if let Some(len) = short_string_len(rest) => len,
+        b'"' => return skip(text, start, |scan| scan.skip_string(SKIPPED_BYTES_MAX), meter).await,
+        _ => rest.iter().take_while(|it| !matches!(it, b',' | b']' | b'}')).count(),
+    };
+    meter.advance(len).await?;
+    Ok(start + len)
+}
+
+/// Skips children up to the comma that `choose` picks, or else to the closing bracket. Returns its offset.
+#[inline]
+fn skip_children(
+    text: &[u8],
+    start: usize,
+    mut choose: impl FnMut(Offsets) -> Option<usize>,
+    meter: &mut Meter,
+) -> impl Future<Output = Result<usize, TooMuchWork>> {
+    skip(text, start, move |scan| scan.skip_children(SKIPPED_BYTES_MAX, &mut choose), meter)
+}
+
+/// Repeats a step of a scan until it ends with an offset.
+#[inline]
+async fn skip(
+    text: &[u8],
+    start: usize,
+    mut step: impl FnMut(&mut Scan<'_>) -> Option<usize>,
+    meter: &mut Meter,
+) -> Result<usize, TooMuchWork> {
+    let mut scan = Scan::new(text, start);
     loop {
-        let (from, mut marks) = (skip.at, 0);
-        let has_ended = skip.step(text, &mut marks);
-        meter.advance(skip.at - from + marks * MARK_NS).await?;
-        if has_ended {
-            return Ok(skip.at);
+        let before_ns = scan.progress_ns();
+        let found = step(&mut scan);
+        meter.advance(scan.progress_ns() - before_ns).await?;
+        if let Some(offset) = found {
+            return Ok(offset);
         }
-    }
-}
-
-/// The progress of skipping one value.
-struct Skip {
-    at: usize,
-    depth: usize,
-    is_in_string: bool,
-}
-
-impl Skip {
-    /// Skips a bounded number of bytes, and counts the marks at which it stops. Returns whether the value has ended.
-    fn step(&mut self, text: &[u8], marks: &mut usize) -> bool {
-        let Self { mut at, mut depth, mut is_in_string } = *self;
-        if depth == 0 && !is_in_string && !matches!(text[at], b'"' | b'[' | b'{') {
-            self.at += text[at..].iter().take_while(|it| !matches!(it, b',' | b']' | b'}')).count();
-            return true;
-        }
-        let step = &text[..text.len().min(at + SKIPPED_BYTES_MAX)];
-        while at < step.len() {
-            if depth > 0 {
-                // Inside a container, strings matter only for the brackets that they hide.
-                let (len, has_odd_quotes) = flat_len(&step[at..]);
-                at += len;
-                is_in_string ^= has_odd_quotes;
-            } else if is_in_string {
-                at += plain_len(&step[at..]);
-            }
-            *marks += 1;
-            match step.get(at) {
-                None => break,
-                Some(b'"') => is_in_string = !is_in_string,
-                Some(b'\\') => at += 1,
-                Some(_) if is_in_string => {}
-                Some(b'[' | b'{') => depth += 1,
-                Some(_) => depth -= 1,
-            }
-            at += 1;
-            if depth == 0 && !is_in_string {
-                break;
-            }
-        }
-        *self = Self { at, depth, is_in_string };
-        depth == 0 && !is_in_string
     }
 }

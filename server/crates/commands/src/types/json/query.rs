@@ -176,9 +176,10 @@ async fn find(
     let start = position(start, len).min(len.saturating_sub(1));
     let end = if end == 0 { len } else { position(end, len).min(len) };
     let mut elements = array.children();
-    for index in 0..end {
-        let element = elements.next(meter).await?.expect("it was counted");
-        if index >= start && equal(element, value, Numbers::ByTypeAndValue, meter).await? {
+    for index in start..end {
+        let skipped = if index == start { start } else { 0 };
+        let element = elements.nth(skipped, meter).await?.expect("it was counted");
+        if equal(element, value, Numbers::ByTypeAndValue, meter).await? {
             return Ok(Some(index));
         }
     }

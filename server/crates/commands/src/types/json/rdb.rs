@@ -12,10 +12,10 @@ use super::canonical::Canonical;
 use super::meter::Meter;
 use super::number::Number;
 use super::precision::Precision;
-use super::string::escape;
 use crate::Budget;
 use crate::dump::module::ModuleReader;
 use crate::dump::read::RestoreError::{self, Corrupt};
+use crate::json_text::escape;
 use crate::limits::{JSON_DEPTH_MAX, PACKED_STEP_BYTES};
 
 pub(super) fn read(version: u16, from: &mut ModuleReader<'_>) -> Result<Vec<u8>, RestoreError> {

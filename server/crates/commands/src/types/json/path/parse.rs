@@ -2,9 +2,9 @@
 
 use super::super::canonical::NOT_UTF8;
 use super::super::number::Number;
-use super::super::string::quote;
 use super::{Filter, Operand, Operator, Path, Segment, Selector};
 use crate::Failure;
+use crate::json_text::quote;
 use crate::limits::{JSON_FILTER_DEPTH_MAX, JSON_PATH_BYTES_MAX};
 
 /// What a name without quotes may contain beside letters and digits.

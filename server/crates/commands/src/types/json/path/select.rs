@@ -110,6 +110,10 @@ impl<'a> Selection<'a, '_> {
                 let Some(member) = parent.member(name, self.meter).await? else { return Ok(()) };
                 return self.add(member, found).await;
             }
+            (Selector::Index(-1), Kind::Array) => {
+                let Some(last) = parent.last(self.meter).await? else { return Ok(()) };
+                return self.add(last, found).await;
+            }
             (&Selector::Index(index), Kind::Array) => (index, None, 1),
             (&Selector::Slice { start, end, step }, Kind::Array) => (start, Some(end), step),
             (Selector::Wildcard | Selector::Filter(_), _) => (0, Some(i64::MAX), 1),
