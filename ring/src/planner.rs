@@ -145,7 +145,8 @@ impl Planner {
                 Some(primary) if view.must_depose(primary, &self.vitals) => {
                     Some(view.deposal(primary))
                 }
-                Some(_) if regroups => view.regrouping(),
+                // A regrouping needs a quorum, and would cancel the learner that restores one.
+                Some(_) if regroups && view.has_live_majority() => view.regrouping(),
                 Some(primary) => {
                     let desired =
                         view.desired_primary(primary, self.spreads(now_ms, &view), &self.vitals);
@@ -213,6 +214,10 @@ impl Planner {
             yielding.map(|state| state.info.member).filter(|it| !self.vitals.is_sick(*it));
         let overdue = overdue_members(&mut self.yields_since_ms, now_ms, YIELD_MS_MAX, yielding);
         changes.extend(overdue.map(|member| Change::Yield { member, is_yielding: false }));
+        // No node remains that could take over their replicas.
+        if states().all(|state| state.is_leaving) {
+            return changes.extend(cluster.nodes.keys().copied().map(Change::Stay));
+        }
         for state in states().filter(|state| state.is_leaving) {
             let node = state.info.member.node;
             let uses = |configuration: &Configuration| {
@@ -322,6 +327,11 @@ impl<'a> GroupView<'a> {
 
     fn is_up(&self, member: Member) -> bool {
         self.cluster.is_live(member)
+    }
+
+    fn has_live_majority(&self) -> bool {
+        let replicas = &self.configuration.copies;
+        replicas.iter().filter(|it| self.is_up(**it)).count() > replicas.len() / 2
     }
 
     /// Whether this replica's node has restarted, left or exceeded the replacement timeout.
@@ -506,7 +516,10 @@ impl<'a> GroupView<'a> {
     fn is_useful(&self, learner: Learner) -> bool {
         let Learner { member, replaces } = learner;
         let only_removes = self.configuration.copies.contains(&member);
+        // With a lost replica in it, the next replica set may have no majority either.
+        let is_lost = |replica: &Member| self.is_lost(*replica) && !self.targets.contains(replica);
         self.is_up(member)
+            && (replaces.iter().any(is_lost) || !self.configuration.copies.iter().any(is_lost))
             && replaces.is_none_or(|replica| !only_removes || self.can_remove(replica))
             && self.targets.contains(&member)
             && replaces.is_none_or(|replica| !self.targets.contains(&replica))

@@ -500,6 +500,8 @@ pub(crate) const ADMITTED_MS_MAX: u64 = 30_000;
 /// When buffer memory is low, a client is disconnected if it has made no progress for this long: it
 /// reads no replies, or does not send the rest of a request.
 pub(crate) const STUCK_MS_MIN: u64 = 500;
+/// A reader gets this many ticks too, because a shard sends nothing during a long turn.
+pub(crate) const STUCK_TICKS_MIN: u8 = (STUCK_MS_MIN / TICK_MS) as u8;
 /// While other clients' reads wait for that memory, reading less than this is no progress.
 pub(crate) const PROGRESS_BYTES_MIN: u64 = 128 << 10;
 
@@ -656,6 +658,8 @@ pub(crate) const SNAPSHOT_STALL_MAX: Duration = Duration::from_secs(2);
 /// How long a stopping node waits for the writes in progress, before it saves without them. Scripts
 /// are aborted sooner.
 pub(crate) const QUIESCE_MAX: Duration = Duration::from_millis(DRAIN_MS_MAX + 1000);
+/// How often a stopping node looks whether its other threads are done with a step.
+pub(crate) const STOP_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// How often a snapshot checks whether the append-only log has been synced.
 pub(crate) const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_millis(20);

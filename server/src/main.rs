@@ -9,7 +9,7 @@ use velodrome_process::descriptors::DescriptorReserve;
 use velodrome_process::failure::{Failure, STOPPED};
 use velodrome_process::{logging, privileges, resolver};
 use velodrome_server::NodeAllocator;
-use velodrome_server::node::{Node, Restart};
+use velodrome_server::node::{self, Restart};
 use velodrome_tls::Certificates;
 
 // mimalloc 2, without transparent huge pages for its own memory: an idle node takes 6 MiB instead
@@ -64,7 +64,7 @@ fn start() -> Result<(), Failure> {
     loaded.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     let file = std::path::absolute(&loaded.file).map(|path| path.display().to_string());
     loaded.file = file.unwrap_or_default();
-    match Node::start(loaded)?.run()? {
+    match node::run(loaded)? {
         Some(restart) => Err(restart_in_cluster(restart)),
         None => Ok(()),
     }

@@ -5,7 +5,7 @@ use crate::slot::{SLOT_COUNT, Slot, SlotRange};
 
 /// The size of a replication group: adjacent slots that share a replica set, a primary and one
 /// sequence of effects.
-pub const SLOTS_PER_GROUP: usize = 32;
+pub const SLOTS_PER_GROUP: usize = if cfg!(feature = "few-groups") { 256 } else { 32 };
 /// Number of groups.
 pub const GROUP_COUNT: usize = SLOT_COUNT / SLOTS_PER_GROUP;
 

@@ -5,7 +5,7 @@ use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Change, Cluster, Layout, NodeInfo};
 use velodrome_ring::flags::{COMPLETE_AOF, NodeFlags, UNCLEAN_CONFIRMED};
 use velodrome_ring::planner::{Planner, REPLACE_AFTER_MS};
-use velodrome_ring::replication::{Member, Proposal, Version};
+use velodrome_ring::replication::{Learner, Member, Proposal, Version};
 use velodrome_ring::settings::{SettingsEdit, UNCLEAN_FAILOVER};
 
 use self::Fate::{Empty, Forgotten, Outdated, Rebooted, Running, Silent, Unaware};
@@ -127,4 +127,31 @@ fn silent_replicas_are_waited_for_unless_unclean_failovers_are_allowed() {
         assert_eq!(outcomes, expected, "{fates:?}, durable: {is_durable}");
     }
     assert_eq!(outcome(&[Silent], false, "no"), Waits);
+}
+
+/// Two of four replicas restart while a learner is about to replace a third, which leaves.
+#[test]
+fn a_learner_replaces_a_lost_replica_first() {
+    let layout = Layout { copies: 4, virtual_nodes: 150 };
+    let mut cluster = Cluster::new(layout);
+    let member = |node: NodeId, incarnation| Member { node, incarnation };
+    let join = |member| Change::Join(NodeInfo { member, cores: 1, ..NodeInfo::default() });
+    let propose = |proposal| Change::Groups(vec![(GroupId::FIRST, proposal)]);
+    cluster.apply(Change::Begin { id: 1, layout });
+    (0..5).for_each(|node| _ = cluster.apply(join(member(NodeId(node), 1))));
+    let leaver = member(NodeId(4), 1);
+    cluster.apply(Change::Leave(leaver.node));
+    let targets: Vec<_> =
+        cluster.placement.owners(GroupId::FIRST).iter().map(|it| member(*it, 1)).collect();
+    let copies = vec![targets[0], targets[1], targets[2], leaver];
+    assert!(cluster.apply(propose(Proposal::Appoint { revision: 1, copies })));
+    let learner = Learner { member: targets[3], replaces: Some(leaver) };
+    assert!(cluster.apply(propose(Proposal::Learn { revision: 2, learner })));
+
+    targets[1..3].iter().for_each(|it| _ = cluster.apply(join(member(it.node, 2))));
+    let plan =
+        Planner::new(5, REPLACE_AFTER_MS).plan_groups(0, &cluster, [GroupId::FIRST].into_iter());
+    plan.changes.into_iter().for_each(|change| _ = cluster.apply(change));
+    let next = cluster.groups[0].configuration.next_copies().expect("it has a learner");
+    assert_eq!((next.iter().filter(|it| cluster.is_live(**it)).count(), next.len()), (3, 4));
 }

@@ -3,24 +3,21 @@
 //! The order is fixed, regardless of the order of the arguments. Unknown names are ignored, as in
 //! Redis.
 
-use std::cell::{LazyCell, OnceCell};
-use std::collections::BTreeMap;
+use std::cell::OnceCell;
 
-use velodrome_metrics::calls::merge_errors;
-use velodrome_metrics::gauges::Snapshot;
-use velodrome_process::usage::Process;
-use velodrome_protocol::resp::Encoder;
+use velodrome_metrics::freshness::Need::{self, Calls, Clients, Nothing, Stores};
+use velodrome_protocol::command::Command;
+use velodrome_protocol::resp::{Args, Encoded, Encoder};
 use velodrome_ring::NodeId;
 
-use crate::admin::cluster::reported_cluster;
 use crate::admin::sections;
 use crate::admin::sections::InfoContext;
-use crate::admin::sentinel::SentinelView;
-use crate::mail::batch::Scope;
-use crate::pubsub::count_names;
+use crate::mail::batch::{Caller, Scope};
+use crate::session::Session;
 use crate::shard::Shard;
 use crate::shard::key_counts::KeyCounts;
 use crate::shard::node_state::AWAITS_CLUSTER;
+use crate::transaction::job::concerns_keys;
 
 /// A section of INFO.
 #[derive(Clone, Copy)]
@@ -28,52 +25,81 @@ struct Section {
     heading: &'static str,
     /// INFO without arguments shows it.
     is_default: bool,
+    need: Need,
     write: fn(&mut String, &InfoContext<'_>),
 }
 
+impl Section {
+    const fn new(
+        heading: &'static str,
+        need: Need,
+        write: fn(&mut String, &InfoContext<'_>),
+    ) -> Self {
+        Self { heading, is_default: true, need, write }
+    }
+
+    const fn on_request(self) -> Self {
+        Self { is_default: false, ..self }
+    }
+
+    fn is_among(&self, requested: Args<'_>) -> bool {
+        if requested.is_empty() {
+            return self.is_default;
+        }
+        requested.iter().any(|word| {
+            let is = |other: &str| word.eq_ignore_ascii_case(other.as_bytes());
+            is(self.heading) || is("all") || is("everything") || (self.is_default && is("default"))
+        })
+    }
+}
+
 const SECTIONS: [Section; 17] = [
-    Section { heading: "Server", is_default: true, write: sections::server },
-    Section { heading: "Clients", is_default: true, write: sections::clients },
-    Section { heading: "Memory", is_default: true, write: sections::memory },
-    Section { heading: "Persistence", is_default: true, write: sections::persistence },
-    Section { heading: "Stats", is_default: true, write: sections::stats },
-    Section { heading: "Compression", is_default: true, write: sections::compression },
-    Section { heading: "Turns", is_default: true, write: sections::turns },
-    Section { heading: "Replication", is_default: true, write: sections::replication },
-    Section { heading: "CPU", is_default: true, write: sections::cpu },
-    Section { heading: "Modules", is_default: true, write: sections::modules },
-    Section { heading: "Errorstats", is_default: true, write: sections::errorstats },
-    Section { heading: "Commandstats", is_default: false, write: sections::commandstats },
-    Section { heading: "Latencystats", is_default: false, write: sections::latencystats },
-    Section { heading: "Cluster", is_default: true, write: sections::cluster },
-    Section { heading: "Nodes", is_default: true, write: sections::nodes },
-    Section { heading: "Keyspace", is_default: true, write: sections::keyspace },
-    Section { heading: "Shards", is_default: true, write: sections::shards },
+    Section::new("Server", Nothing, sections::server),
+    Section::new("Clients", Clients, sections::clients),
+    Section::new("Memory", Clients, sections::memory),
+    Section::new("Persistence", Stores, sections::persistence),
+    Section::new("Stats", Calls, sections::stats),
+    Section::new("Compression", Stores, sections::compression),
+    Section::new("Turns", Calls, sections::turns),
+    Section::new("Replication", Stores, sections::replication),
+    Section::new("CPU", Nothing, sections::cpu),
+    Section::new("Modules", Nothing, sections::modules),
+    Section::new("Errorstats", Calls, sections::errorstats),
+    Section::new("Commandstats", Calls, sections::commandstats).on_request(),
+    Section::new("Latencystats", Calls, sections::latencystats).on_request(),
+    Section::new("Cluster", Nothing, sections::cluster),
+    Section::new("Nodes", Nothing, sections::nodes),
+    Section::new("Keyspace", Stores, sections::keyspace),
+    Section::new("Shards", Calls, sections::shards),
 ];
 
 /// With "Server", the only section on the Sentinel port. Ray and exporters take any port that has it
 /// for a Sentinel.
-const SENTINEL: Section =
-    Section { heading: "Sentinel", is_default: true, write: sections::sentinel };
+const SENTINEL: Section = Section::new("Sentinel", Nothing, sections::sentinel);
 
-/// What INFO must know of the client that asks.
-pub(crate) struct InfoClient {
-    /// The database that it has selected.
-    pub(crate) db: u8,
-    /// Whether it is told that the server is a Redis Cluster.
-    pub(crate) is_cluster_enabled: bool,
-    pub(crate) scope: Scope,
+/// Which published metrics the requested sections have.
+pub(super) fn need_of(requested: Args<'_>) -> Need {
+    let sections = SECTIONS.iter().filter(|section| section.is_among(requested));
+    sections.map(|section| section.need).fold(Nothing, Need::max)
 }
 
-/// INFO: writes the requested sections. `reports` has each
-/// shard's keys, subscriptions and errors (`Shard::info_report`), for `INFO keyspace` also from other
-/// nodes; the rest comes from the published metrics.
-pub(crate) fn info<'a>(
+/// What a shard that has just published adds for other nodes: for `INFO keyspace`, a line with its keys.
+pub(super) fn report_for_peers(shard: &Shard, question: &Command<'_>) -> String {
+    let env = &shard.env;
+    if !concerns_keys(question) || !env.config.is_clustered() {
+        return String::new();
+    }
+    let own = std::slice::from_ref(&env.node_state.gauges[env.id.index()]);
+    let counts = (env.node_state.node, KeyCounts::published(own, env.ctx.now_ms));
+    serde_json::to_string(&counts).expect("numbers are JSON") + "\n"
+}
+
+/// INFO: writes the requested sections. `reports` are those of [`report_for_peers`].
+pub(super) fn info(
     shard: &Shard,
-    requested: &[Vec<u8>],
-    InfoClient { db, is_cluster_enabled, scope }: InfoClient,
-    sentinel: Option<&SentinelView<'_>>,
-    reports: impl Iterator<Item = &'a str>,
+    requested: Args<'_>,
+    (caller, session): (&Caller, Option<&Session>),
+    reports: &[Encoded<'_>],
     out: &mut Encoder<'_>,
 ) {
     let knows_keyspace = shard.env.routes.knows_keyspace();
@@ -81,70 +107,36 @@ pub(crate) fn info<'a>(
     if !knows_keyspace && asks_for(b"keyspace") {
         return out.error(AWAITS_CLUSTER);
     }
-    let shards: Vec<Snapshot> =
-        shard.env.node_state.gauges.iter().map(|gauges| gauges.snapshot()).collect();
-    let sum = Snapshot::sum(shards.iter().copied());
-    let mut errors = BTreeMap::new();
-    let mut names = Vec::new();
-    let mut of_peers = Vec::new();
-    for (counts, text) in reports.filter_map(|text| text.split_once('\n')) {
-        let Ok((node, counts)) = serde_json::from_str::<(NodeId, KeyCounts)>(counts) else {
-            continue;
-        };
-        if node != shard.env.node_state.node {
-            of_peers.push((node, counts));
-            continue;
-        }
-        let (own_names, own_errors) = text.split_once('\n').unwrap_or((text, ""));
-        names.push(own_names);
-        merge_errors(&mut errors, own_errors);
-    }
+    let lines = reports.iter().filter_map(|report| report.text().split_once('\n'));
+    let reported: Vec<(NodeId, KeyCounts)> =
+        lines.filter_map(|(line, _)| serde_json::from_str(line).ok()).collect();
     // Exporters send `INFO all` to every node, and add up what they get.
     let is_for_exporter = (asks_for(b"all") || asks_for(b"everything")) && !asks_for(b"keyspace");
-    let mut key_counts = KeyCounts::of(&sum);
-    if scope == Scope::Cluster && is_requested(requested, "Keyspace", true) && !is_for_exporter {
-        let cluster = reported_cluster(shard);
-        key_counts = key_counts.with_peers(&shard.env.node_state, &cluster, &of_peers);
-    }
+    let counts_peers = caller.scope == Scope::Cluster && !is_for_exporter;
     let context = InfoContext {
-        key_counts,
         shard,
-        db,
-        is_cluster_enabled,
+        session,
+        db: session.map_or(caller.db, Session::db),
         is_for_exporter,
-        sentinel,
-        process: LazyCell::new(Process::read),
-        shards: &shards,
-        sum: &sum,
-        errors: &errors,
+        sum: shard.env.node_state.sums(),
+        peer_keys: counts_peers.then_some(&reported),
         commands: OnceCell::new(),
-        subscribed: count_names(names.into_iter()),
     };
     let mut text = String::with_capacity(8192);
-    let sections: &[Section] = match sentinel.is_some_and(SentinelView::is_on_sentinel_port) {
+    let sections: &[Section] = match context.is_on_sentinel_port() {
         true => &[SECTIONS[0], SENTINEL],
         false => &SECTIONS,
     };
-    for &Section { heading: name, is_default, write } in sections {
-        if is_requested(requested, name, is_default) && (knows_keyspace || name != "Keyspace") {
+    for section in sections.iter().filter(|section| section.is_among(requested)) {
+        if knows_keyspace || section.heading != "Keyspace" {
             if !text.is_empty() {
                 text.push_str("\r\n");
             }
-            text.extend(["# ", name, "\r\n"]);
-            write(&mut text, &context);
+            text.extend(["# ", section.heading, "\r\n"]);
+            (section.write)(&mut text, &context);
         }
     }
     out.verbatim(*b"txt", text.as_bytes());
-}
-
-fn is_requested(requested: &[Vec<u8>], name: &str, is_default: bool) -> bool {
-    if requested.is_empty() {
-        return is_default;
-    }
-    requested.iter().any(|word| {
-        let is = |other: &str| word.eq_ignore_ascii_case(other.as_bytes());
-        is(name) || is("all") || is("everything") || (is_default && is("default"))
-    })
 }
 
 #[cfg(test)]

@@ -1,27 +1,34 @@
-//! SLOWLOG, COMMANDLOG, LATENCY and the sessions of HOTKEYS: this shard's part. `server/crates/metrics/src/merge.rs` combines the parts of all shards.
+//! SLOWLOG, COMMANDLOG, LATENCY and the sessions of HOTKEYS.
 
 use std::collections::BTreeMap;
 
 use velodrome_metrics::buckets::{Buckets, lower_bound_us};
 use velodrome_metrics::hot_keys::HotKeyTracker;
+use velodrome_metrics::latency_report;
+use velodrome_metrics::slow_log::SlowLog;
 use velodrome_monitoring::by_command::{CommandStats, by_command};
 use velodrome_protocol::command::{
     CommandLog, HotKeysCommand, LatencyCommand, SlowlogCommand, Spec,
 };
-use velodrome_protocol::resp::Encoder;
+use velodrome_protocol::resp::{Args, Encoded, Encoder, Proto};
+use velodrome_transactions::Reply;
 
 use crate::shard::Shard;
 
-pub(crate) fn slowlog(
-    shard: &mut Shard,
+pub(super) fn slowlog(
+    shard: &Shard,
     log: CommandLog,
     command: SlowlogCommand,
     out: &mut Encoder<'_>,
 ) {
-    // The maximum length limits the entries of the whole node, not of each shard.
     let (_, entries_max) = shard.env.config.command_log_limits()[log as usize];
-    let entries = &mut shard.env.metrics.command_logs[log as usize];
-    entries.remove_before(shard.env.node_state.log_ids(log).saturating_sub(entries_max as u64));
+    let mut entries = shard.env.node_state.command_logs[log as usize].lock();
+    // The limit may have been lowered since the last entry.
+    entries.truncate(entries_max);
+    run_on_log(&mut entries, command, out);
+}
+
+pub(super) fn run_on_log(entries: &mut SlowLog, command: SlowlogCommand, out: &mut Encoder<'_>) {
     match command {
         SlowlogCommand::Get { count } => {
             entries.write(count.map_or(usize::MAX, |count| count as usize), out)
@@ -66,37 +73,43 @@ pub(crate) fn track_hot_keys(
     shard.env.choose_timing();
 }
 
-pub(crate) fn latency(shard: &mut Shard, command: &LatencyCommand<'_>, out: &mut Encoder<'_>) {
+/// The sub-commands of LATENCY that are questions.
+pub(super) fn report(shard: &Shard, command: LatencyCommand<'_>, out: &mut Encoder<'_>) {
+    let events = || shard.env.node_state.latency_events.lock();
     match command {
-        LatencyCommand::Latest | LatencyCommand::Doctor => {
-            shard.env.metrics.latency_events.write_latest(out)
+        LatencyCommand::Latest => events().write_latest(out),
+        LatencyCommand::History { event } => events().write_history(event, out),
+        LatencyCommand::Doctor => {
+            let latest = Reply::of(Proto::Resp2, |out| events().write_latest(out));
+            latency_report::doctor(Encoded(&latest.bytes), out);
         }
-        LatencyCommand::History { event } | LatencyCommand::Graph { event } => {
-            shard.env.metrics.latency_events.write_history(event, out)
+        LatencyCommand::Graph { event } => {
+            let history = Reply::of(Proto::Resp2, |out| events().write_history(event, out));
+            latency_report::graph(&String::from_utf8_lossy(event), Encoded(&history.bytes), out);
         }
-        LatencyCommand::Reset { events } => {
-            let is_selected = |name: &str| {
-                let named = |event: &[u8]| event.eq_ignore_ascii_case(name.as_bytes());
-                events.is_empty() || events.iter().any(named)
-            };
-            if !events.is_empty() && is_selected("commandstats") {
-                shard.env.metrics.calls.reset_commands();
-                shard.env.metrics.command_times.reset();
-                shard.publish();
-            }
-            out.integer(shard.env.metrics.latency_events.reset(is_selected) as i64);
+        LatencyCommand::Histogram { commands } => histograms(shard, commands, out),
+        LatencyCommand::Reset { .. } | LatencyCommand::Commands => {
+            unreachable!("{command:?} is no question")
         }
-        LatencyCommand::Histogram { .. } => {
-            shard.publish();
-            out.ok();
-        }
-        LatencyCommand::Commands => unreachable!("the client's shard handles it"),
     }
 }
 
-/// LATENCY HISTOGRAM of the named commands, or of all if none is named. All shards must have
-/// published their metrics.
-pub(crate) fn histograms(shard: &Shard, names: &[Vec<u8>], out: &mut Encoder<'_>) {
+/// This shard's part of LATENCY RESET. The first shard to run it finds the node's spikes.
+pub(super) fn reset(shard: &mut Shard, events: Args<'_>, out: &mut Encoder<'_>) {
+    let is_selected = |name: &str| {
+        let named = |event: &[u8]| event.eq_ignore_ascii_case(name.as_bytes());
+        events.is_empty() || events.iter().any(named)
+    };
+    if !events.is_empty() && is_selected("commandstats") {
+        shard.env.metrics.calls.reset_commands();
+        shard.env.metrics.command_times.reset();
+        shard.publish();
+    }
+    out.integer(shard.env.node_state.latency_events.lock().reset(is_selected) as i64);
+}
+
+/// LATENCY HISTOGRAM of the named commands, or of all if none is named.
+fn histograms(shard: &Shard, names: Args<'_>, out: &mut Encoder<'_>) {
     let is_selected = |spec| names.is_empty() || names.iter().any(|name| names_command(name, spec));
     let commands =
         by_command(&shard.env.node_state.gauges).filter(|command| is_selected(command.spec));
@@ -146,28 +159,23 @@ mod tests {
     use velodrome_metrics::slow_log::{Excerpt, SlowCommand};
 
     #[test]
-    fn slow_log_length_limit_spans_all_shards() {
+    fn a_lower_length_limit_shortens_the_slow_log() {
         let mut conversation = TestClient::new();
-        conversation.check(&[("CONFIG SET slowlog-max-len 3", "+OK")]);
-        let args = Args::new(b"", &[]);
-        let spec = find(b"get").unwrap();
-        for round in 0..5 {
-            let id = conversation.shard.env.node_state.next_log_id(super::CommandLog::Slow);
-            // Half of the slow commands ran on another shard.
-            if round % 2 == 0 {
-                let slow = SlowCommand {
-                    id,
-                    at_s: 0,
-                    amount: 1,
-                    excerpt: Excerpt::of(spec, args),
-                    client: Default::default(),
-                };
-                conversation.shard.env.metrics.command_logs[super::CommandLog::Slow as usize]
-                    .record(slow, 3);
-            }
+        let excerpt = Excerpt::of(find(b"get").unwrap(), Args::new(b"", &[]));
+        let node_state = conversation.shard.env.node_state.clone();
+        for _ in 0..5 {
+            let slow = SlowCommand {
+                at_s: 0,
+                amount: 1,
+                excerpt: excerpt.clone(),
+                client: Default::default(),
+            };
+            node_state.command_logs[super::CommandLog::Slow as usize].lock().record(slow, 4);
         }
         conversation.check(&[
-            ("SLOWLOG LEN", ":2"),
+            ("SLOWLOG LEN", ":4"),
+            ("CONFIG SET slowlog-max-len 3", "+OK"),
+            ("SLOWLOG LEN", ":3"),
             ("SLOWLOG RESET", "+OK"),
             ("SLOWLOG LEN", ":0"),
         ]);
@@ -176,7 +184,7 @@ mod tests {
     #[test]
     fn spikes_are_reported_until_reset() {
         let mut conversation = TestClient::new();
-        conversation.shard.env.metrics.latency_events.add(Spike::Turn, 7, 3);
+        conversation.shard.env.node_state.latency_events.lock().add(Spike::Turn, 7, 3);
         conversation.check(&[
             ("LATENCY LATEST", "*1 *4 $4 turn :7 :3 :3"),
             ("LATENCY HISTORY turn", "*1 *2 :7 :3"),

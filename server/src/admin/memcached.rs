@@ -4,17 +4,17 @@ use std::fmt::Display;
 use std::sync::atomic::Ordering;
 
 use velodrome_commands::{CommandEffects as _, Event, MemcachedStats, ONLY_MEMCACHED};
-use velodrome_metrics::gauges::Snapshot;
-use velodrome_process::usage::Process;
+use velodrome_process::usage::cpu_times_s;
 use velodrome_protocol::command::MemcachedCommand;
 use velodrome_protocol::memcached::ReplyFormat;
-use velodrome_protocol::resp::{Encoded, Encoder};
+use velodrome_protocol::resp::Encoder;
 
 use crate::admin::After;
 use crate::admin::cluster::{ClientView, reported_cluster};
 use crate::admin::hello::log_in;
 use crate::session::Session;
 use crate::shard::Shard;
+use crate::shard::node_state::Sums;
 
 /// The version reported to clients. Some enable features based on it.
 const MEMCACHED_VERSION: &str = "1.6.45";
@@ -79,57 +79,53 @@ fn nodes(shard: &Shard, view: &ClientView<'_>, out: &mut Vec<u8>) {
     out.extend_from_slice(reply.as_bytes());
 }
 
-/// Replies to `stats`, once every shard has published its metrics. `parts` are the shards'
-/// [`Counts`].
-pub(crate) fn stats(
+/// Replies to `stats`. `session` is the client's, which the worker does not list meanwhile.
+pub(super) fn stats(
     shard: &Shard,
+    session: Option<&Session>,
     form: ReplyFormat,
     group: &[u8],
-    shard_replies: &[Encoded<'_>],
     out: &mut Vec<u8>,
 ) {
-    if group == b"reset" {
-        return form.encode_ok("RESET", "", out);
-    }
-    let sum = shard.env.node_state.totals();
+    let sum = shard.env.node_state.sums();
     let mut counts = MemcachedStats::default();
-    shard_replies.iter().for_each(|reply| counts.add_text(reply.text()));
+    shard.env.node_state.memcached_counts.iter().for_each(|it| counts.merge(&it.lock()));
     let mut stat = |name: &str, value: &dyn Display| {
         form.stat(Some((name, &value.to_string())), out);
     };
     match group {
         b"" => general(shard, &sum, &counts, &mut stat),
         b"settings" => settings(shard, &mut stat),
-        b"items" if sum.items > 0 => {
+        b"items" if sum.items() > 0 => {
             // All items are of one class.
-            stat("items:1:number", &sum.items);
+            stat("items:1:number", &sum.items());
             stat("items:1:age", &0);
-            stat("items:1:evicted", &sum.evicted);
+            stat("items:1:evicted", &sum.evicted());
             stat("items:1:evicted_time", &0);
             stat("items:1:outofmemory", &0);
-            stat("items:1:reclaimed", &sum.expired);
+            stat("items:1:reclaimed", &sum.expired());
         }
         b"slabs" => {
-            let segments = sum.segments.max(1);
-            let segment_bytes = (sum.live_bytes + sum.dead_bytes) / segments;
-            stat("1:chunk_size", &(sum.live_bytes / sum.items.max(1)));
-            stat("1:chunks_per_page", &(sum.items / segments));
-            stat("1:total_pages", &sum.segments);
-            stat("1:total_chunks", &sum.items);
-            stat("1:used_chunks", &sum.items);
+            let segments = sum.segments().max(1);
+            let segment_bytes = (sum.live_bytes() + sum.dead_bytes()) / segments;
+            stat("1:chunk_size", &(sum.live_bytes() / sum.items().max(1)));
+            stat("1:chunks_per_page", &(sum.items() / segments));
+            stat("1:total_pages", &sum.segments());
+            stat("1:total_chunks", &sum.items());
+            stat("1:used_chunks", &sum.items());
             stat("1:free_chunks", &0);
             stat("1:free_chunks_end", &0);
-            stat("1:mem_requested", &sum.live_bytes);
+            stat("1:mem_requested", &sum.live_bytes());
             let of_keys =
                 |name: &str| name.ends_with("_hits") || matches!(name, "cmd_set" | "cas_badval");
             for (name, count) in counts.iter().filter(|(name, _)| of_keys(name)) {
                 stat(&format!("1:{name}"), &count);
             }
             stat("active_slabs", &1);
-            stat("total_malloced", &(sum.segments * segment_bytes));
+            stat("total_malloced", &(sum.segments() * segment_bytes));
         }
         b"conns" => {
-            for session in shard.worker.sessions() {
+            for session in shard.worker.sessions().chain(session) {
                 let id = session.id();
                 let profile = session.profile();
                 let idle_ms = shard.env.ctx.now_ms.saturating_sub(session.inbound().active_ms);
@@ -146,38 +142,38 @@ pub(crate) fn stats(
 
 type Stat<'a> = dyn FnMut(&str, &dyn Display) + 'a;
 
-fn general(shard: &Shard, sum: &Snapshot, counts: &MemcachedStats, stat: &mut Stat<'_>) {
+fn general(shard: &Shard, sum: &Sums<'_>, counts: &MemcachedStats, stat: &mut Stat<'_>) {
     let node_state = &shard.env.node_state;
     let now_ms = shard.env.ctx.now_ms;
-    let process = Process::read();
+    let [user_s, system_s] = cpu_times_s();
     stat("pid", &std::process::id());
     stat("uptime", &(now_ms.saturating_sub(node_state.started_ms) / 1000));
     stat("time", &(shard.env.ctx.wall_ms() / 1000));
     stat("version", &MEMCACHED_VERSION);
     stat("pointer_size", &usize::BITS);
-    stat("rusage_user", &format_args!("{:.6}", process.user_s));
-    stat("rusage_system", &format_args!("{:.6}", process.system_s));
+    stat("rusage_user", &format_args!("{user_s:.6}"));
+    stat("rusage_system", &format_args!("{system_s:.6}"));
     stat("max_connections", &shard.env.config.maxclients);
-    stat("curr_connections", &sum.sessions);
-    stat("total_connections", &sum.accepted);
-    stat("rejected_connections", &sum.rejected);
+    stat("curr_connections", &sum.sessions());
+    stat("total_connections", &sum.accepted());
+    stat("rejected_connections", &sum.rejected());
     stat("get_flushed", &0);
-    stat("connection_structures", &sum.sessions);
+    stat("connection_structures", &sum.sessions());
     stat("cmd_get", &(counts.of(Event::GetHit) + counts.of(Event::GetMiss)));
     stat("cmd_touch", &(counts.of(Event::TouchHit) + counts.of(Event::TouchMiss)));
     counts.iter().for_each(|(name, count)| stat(name, &count));
-    stat("bytes_read", &sum.input_bytes);
-    stat("bytes_written", &sum.output_bytes);
+    stat("bytes_read", &sum.input_bytes());
+    stat("bytes_written", &sum.output_bytes());
     stat("limit_maxbytes", &node_state.memory_bytes_max.load(Ordering::Relaxed));
     stat("accepting_conns", &1);
     stat("listen_disabled_num", &0);
     stat("threads", &node_state.shard_count());
-    stat("hash_bytes", &sum.index_bytes);
-    stat("bytes", &sum.accounted_bytes);
-    stat("curr_items", &sum.items);
+    stat("hash_bytes", &sum.index_bytes());
+    stat("bytes", &sum.accounted_bytes());
+    stat("curr_items", &sum.items());
     stat("total_items", &counts.of(Event::Set));
-    stat("evictions", &sum.evicted);
-    stat("reclaimed", &sum.expired);
+    stat("evictions", &sum.evicted());
+    stat("reclaimed", &sum.expired());
 }
 
 fn settings(shard: &Shard, stat: &mut Stat<'_>) {

@@ -21,13 +21,26 @@ const RESIDENT_BYTES_EXTRA: u64 = 64 << 20;
 /// With less data than this, MEMORY DOCTOR gives no diagnosis.
 const DIAGNOSED_BYTES_MIN: u64 = 5 << 20;
 
-/// Runs a MEMORY subcommand: publishes this shard's metrics and writes the reply. Every shard does
-/// so; the client gets the reply of its own shard, which is written after all others have
-/// published.
-pub(crate) fn memory(shard: &mut Shard, command: MemoryCommand<'_>, out: &mut Encoder<'_>) {
+/// The sub-commands of MEMORY that are questions.
+pub(super) fn report(shard: &Shard, command: MemoryCommand<'_>, out: &mut Encoder<'_>) {
+    let node_state = &shard.env.node_state;
+    let text = match command {
+        MemoryCommand::Stats => return stats(shard, out),
+        MemoryCommand::Doctor => {
+            let (limit, limit_clients) = limits(shard);
+            let process = node_state.process(shard.env.ctx.now_ms);
+            diagnosis(&node_state.totals(), &process, limit, limit_clients)
+        }
+        MemoryCommand::MallocStats => sources(&node_state.totals()),
+        _ => unreachable!("{command:?} is no question"),
+    };
+    out.verbatim(*b"txt", text.as_bytes());
+}
+
+/// Runs this shard's part of the other sub-commands.
+pub(super) fn run_on_shard(shard: &mut Shard, command: MemoryCommand<'_>, out: &mut Encoder<'_>) {
     shard.publish();
     match command {
-        MemoryCommand::Stats => stats(shard, out),
         MemoryCommand::Map => out.bulk_str(&map(shard)),
         MemoryCommand::Forecast => {
             let curves = shard.store.engine_mut().hit_ratio_curves();
@@ -36,21 +49,12 @@ pub(crate) fn memory(shard: &mut Shard, command: MemoryCommand<'_>, out: &mut En
             let contents = Contents::of(&sum, &shard.env.config, limit_bytes);
             out.bulk_str(&json(&ShardCurves { limit_bytes, curves, contents }));
         }
-        MemoryCommand::Doctor => {
-            let (limit, limit_clients) = limits(shard);
-            let text =
-                diagnosis(&shard.env.node_state.totals(), &Process::read(), limit, limit_clients);
-            out.verbatim(*b"txt", text.as_bytes());
-        }
-        MemoryCommand::MallocStats => {
-            out.verbatim(*b"txt", sources(&shard.env.node_state.totals()).as_bytes())
-        }
         MemoryCommand::Purge => {
             shard.store.engine_mut().compact_now();
             shard.store.engine_mut().maintain(shard.env.ctx.now_ms, RECLAIM_STEPS_PER_TURN_MAX);
             out.ok();
         }
-        MemoryCommand::Usage { .. } => unreachable!("MEMORY USAGE names a key"),
+        _ => unreachable!("{command:?} is a question, or names a key"),
     }
 }
 
@@ -61,11 +65,11 @@ fn limits(shard: &Shard) -> (u64, u64) {
 }
 
 fn stats(shard: &Shard, out: &mut Encoder<'_>) {
-    let sum = shard.env.node_state.totals();
+    let sum = shard.env.node_state.sums();
     let (limit, limit_clients) = limits(shard);
-    let process = Process::read();
-    let total = sum.accounted_bytes + sum.client_bytes;
-    let overhead = sum.index_bytes + sum.codec_bytes + sum.search_bytes + sum.client_bytes;
+    let process = shard.env.node_state.process(shard.env.ctx.now_ms);
+    let total = sum.accounted_bytes() + sum.client_bytes();
+    let overhead = sum.index_bytes() + sum.codec_bytes() + sum.search_bytes() + sum.client_bytes();
     let dataset = total.saturating_sub(overhead);
     let numbers = [
         ("peak.allocated", process.resident_bytes_peak.max(total)),
@@ -73,17 +77,17 @@ fn stats(shard: &Shard, out: &mut Encoder<'_>) {
         ("startup.allocated", 0),
         ("replication.backlog", 0),
         ("clients.slaves", 0),
-        ("clients.normal", sum.client_bytes),
+        ("clients.normal", sum.client_bytes()),
         ("cluster.links", 0),
         ("aof.buffer", 0),
         ("overhead.total", overhead),
-        ("keys.count", sum.items),
-        ("keys.bytes-per-key", dataset.checked_div(sum.items).unwrap_or(0)),
+        ("keys.count", sum.items()),
+        ("keys.bytes-per-key", dataset.checked_div(sum.items()).unwrap_or(0)),
         ("dataset.bytes", dataset),
-        ("segments.live.bytes", sum.live_bytes),
-        ("segments.dead.bytes", sum.dead_bytes),
-        ("large-values.bytes", sum.large_bytes),
-        ("codecs.bytes", sum.codec_bytes),
+        ("segments.live.bytes", sum.live_bytes()),
+        ("segments.dead.bytes", sum.dead_bytes()),
+        ("large-values.bytes", sum.large_bytes()),
+        ("codecs.bytes", sum.codec_bytes()),
         ("limit.bytes", limit),
         ("clients.limit.bytes", limit_clients),
     ];

@@ -16,6 +16,7 @@ mod info;
 mod latency;
 mod memcached;
 mod memory;
+mod questions;
 mod sections;
 mod sentinel;
 pub(crate) mod settings;
@@ -26,6 +27,7 @@ use serde::Serialize;
 use velodrome_commands::{MemcachedStats, NO_DATABASE};
 use velodrome_config::ClusterMode;
 use velodrome_ids::ShardId;
+use velodrome_metrics::slow_log::SlowLog;
 use velodrome_monitoring::by_command::{CommandLatency, by_command};
 use velodrome_monitoring::health::GaugesReply;
 use velodrome_protocol::command::{
@@ -35,23 +37,21 @@ use velodrome_protocol::command::{
 };
 use velodrome_protocol::resp::{Args, Encoder};
 
+use crate::admin::sentinel::SentinelView;
 use crate::mail::batch::Caller;
-use crate::pubsub;
 use crate::session::Session;
 use crate::shard::Shard;
 use crate::shard::env::Env;
 use crate::shard::host::NO_SCRIPT;
+use crate::transaction::job::is_question;
 
 pub(crate) use cluster::{moved, operation_of};
 pub(crate) use cluster_settings::{adopt_settings, configure_cluster};
 pub(crate) use cluster_stats::cluster_stats;
-pub(crate) use discovery::{is_cluster_enabled, observe_command, observe_info, observe_refusal};
+pub(crate) use discovery::{observe_command, observe_info, observe_refusal};
 pub(crate) use functions::change_of;
-pub(crate) use info::{InfoClient, info};
-pub(crate) use latency::histograms;
-pub(crate) use memcached::stats as memcached_stats;
-pub(crate) use memory::memory;
-pub(crate) use sentinel::{SentinelView, failover_operation};
+pub(crate) use questions::{answer, need_of};
+pub(crate) use sentinel::failover_operation;
 pub(crate) use settings::rewrite_config;
 
 /// What happens to the connection after the reply is written.
@@ -301,7 +301,8 @@ fn swap_databases(shard: &mut Shard, dbs: [i64; 2], out: &mut Encoder<'_>) {
 }
 
 /// This shard's part of CLUSTER CALL: a list with the node's name and the shard's reply, or an empty list if
-/// another node is meant. The first shard adds the HTTP clients to CLIENT LIST.
+/// another node is meant. The first shard adds the HTTP clients to CLIENT LIST, and reports the node's
+/// command logs.
 fn call(shard: &mut Shard, caller: &Caller, node: &[u8], request: Args<'_>, out: &mut Encoder<'_>) {
     let command = match Command::decode(request) {
         Ok(
@@ -328,7 +329,13 @@ fn call(shard: &mut Shard, caller: &Caller, node: &[u8], request: Args<'_>, out:
     }
     out.array(2);
     out.bulk_str(&shard.env.node_state.name);
-    run_on_every_shard(shard, caller, &command, out);
+    match command {
+        Command::Slowlog(log, command) if shard.env.id == ShardId::FIRST => {
+            latency::slowlog(shard, log, command, out)
+        }
+        Command::Slowlog(_, command) => latency::run_on_log(&mut SlowLog::default(), command, out),
+        _ => run_on_every_shard(shard, caller, &command, out),
+    }
 }
 
 fn json(value: &impl Serialize) -> String {
@@ -351,7 +358,10 @@ pub(crate) fn run_on_every_shard(
     out: &mut Encoder<'_>,
 ) {
     match command {
-        Command::Info { .. } => out.bulk_str(&shard.info_report()),
+        _ if is_question(command) => {
+            shard.publish_on_request();
+            out.bulk_str(&info::report_for_peers(shard, command));
+        }
         Command::Memcached(MemcachedCommand::Flush { at }) => {
             match shard.store.flush_at(&shard.env, caller.db, *at) {
                 Ok(()) => out.ok(),
@@ -362,11 +372,7 @@ pub(crate) fn run_on_every_shard(
             shard.store.consumers_mut().memcached = MemcachedStats::default();
             out.ok();
         }
-        Command::Memcached(_) => {
-            shard.publish();
-            out.bulk_str(&shard.store.consumers().memcached.to_text());
-        }
-        Command::Memory(command) => memory(shard, *command, out),
+        Command::Memory(command) => memory::run_on_shard(shard, *command, out),
         Command::Cluster(ClusterCommand::Stats) => out.bulk_str(&cluster_stats::of_shard(shard)),
         Command::Cluster(ClusterCommand::Call { node, request }) => {
             call(shard, caller, node, *request, out)
@@ -401,15 +407,12 @@ pub(crate) fn run_on_every_shard(
         Command::Acl(AclCommand::Log { count }) => {
             shard.worker.access().denials.write(*count, &shard.env.ctx, out);
         }
-        Command::Slowlog(log, command) => latency::slowlog(shard, *log, *command, out),
         Command::TrackHotKeys(command) => latency::track_hot_keys(shard, *command, out),
         Command::HotTransactions => {
             shard.env.metrics.hot_transactions.write(shard.env.ctx.now_ms, out)
         }
-        Command::Latency(command) => latency::latency(shard, command, out),
-        Command::PubSub(command) => {
-            pubsub::write_shard_reply(&shard.worker.pubsub().subscriptions, command, out)
-        }
+        Command::Latency(LatencyCommand::Reset { events }) => latency::reset(shard, *events, out),
+        Command::PubSub(command) => shard.worker.pubsub().subscriptions.write(command, out),
         // Only a node of another version sends such a command here.
         _ => out.error("ERR this command does not run on shards"),
     }

@@ -68,10 +68,6 @@ impl<'a> SentinelView<'a> {
         }
     }
 
-    pub(super) fn is_on_sentinel_port(&self) -> bool {
-        self.is_on_sentinel_port
-    }
-
     /// Writes the reply to ROLE.
     pub(super) fn role(&self, out: &mut Encoder<'_>) {
         if self.is_on_sentinel_port {

@@ -30,9 +30,9 @@ impl LoggedPosition {
         self.cluster != 0
     }
 
-    /// Resets the position, which forces a full resynchronisation.
+    /// Resets the position, and forces a full resynchronisation, even with a primary that has none either.
     pub(crate) fn invalidate(&mut self) {
-        self.state = Standing::default();
+        self.state = Standing { position: Version::default(), is_mixed: true };
     }
 
     /// Appends an AOF metadata record with a log's replication position. Fields and their bytes:

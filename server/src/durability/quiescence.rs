@@ -5,17 +5,16 @@
 //! it no write to send or to coordinate.
 
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
-use std::time::{Duration, Instant};
 
+use tokio::time::{Instant, sleep};
 use velodrome_ids::ShardId;
 
-use crate::limits::QUIESCE_MAX;
+use crate::limits::{QUIESCE_MAX, STOP_POLL_INTERVAL};
 use crate::mail::mailbox::Mailboxes;
 
 /// After the first, all admitted requests are in mailboxes. After the second they have run, and after
 /// the third the transactions among them have committed.
 const ROUNDS: usize = 3;
-const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 #[derive(Default)]
 pub(crate) struct Quiescence {
@@ -32,19 +31,21 @@ impl Quiescence {
 
     /// Delays new writes, and waits for those in progress. Returns false if they have not ended in
     /// time. Otherwise all shards have published their metrics since.
-    pub(super) fn reach(&self, mailboxes: &Mailboxes) -> bool {
+    pub(super) async fn reach(&self, mailboxes: &Mailboxes) -> bool {
         let began = Instant::now();
         let answers = || self.answers.iter().map(|it| it.load(SeqCst));
-        (0..ROUNDS).all(|_| {
+        for _ in 0..ROUNDS {
             let round = answers().fold(0, u64::max) + 1;
             self.round.store(round, SeqCst);
-            let is_answered = || answers().all(|it| it == round);
-            while !is_answered() && began.elapsed() < QUIESCE_MAX {
+            while answers().any(|it| it != round) {
+                if began.elapsed() >= QUIESCE_MAX {
+                    return false;
+                }
                 mailboxes.wake_all();
-                std::thread::sleep(POLL_INTERVAL);
+                sleep(STOP_POLL_INTERVAL).await;
             }
-            is_answered()
-        })
+        }
+        true
     }
 
     /// The current round, while writes are delayed.

@@ -66,6 +66,7 @@ impl CompressionWorker {
         let results = &self.results[shard.env.id.index()];
         if let Some(done) = results.pop() {
             shard.store.engine_mut().finish_compression(done, shard.env.ctx.now_ms);
+            shard.store.outdate_metrics(&shard.env);
         }
         if shard.store.engine().has_compression_jobs() {
             self.take_jobs(shard);

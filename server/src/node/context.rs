@@ -1,13 +1,16 @@
 //! What all threads of a node are built from.
 
+use std::path::Path;
 use std::sync::{Arc, OnceLock};
+use std::time::UNIX_EPOCH;
 
 use parking_lot::Mutex;
 use velodrome_acl::new_secret;
 use velodrome_acl::users::LatestUsers;
-use velodrome_config::{Address, Config, MovingAddress, RENAMED_VAR};
+use velodrome_config::{Address, Config, MovingAddress};
 use velodrome_control::default_name;
-use velodrome_control::registry::Registry;
+use velodrome_control::platform::Platform;
+use velodrome_control::registry::{IndexRegistry, Registry, ScriptRegistry};
 use velodrome_engine::KeyHasher;
 use velodrome_http::SOCKET_PAIRS_PER_THREAD;
 use velodrome_monitoring::sample::MetricsReading;
@@ -17,6 +20,7 @@ use velodrome_process::descriptors::{DescriptorReserve, Shortage};
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::Cluster;
 use velodrome_ring::colocation::Colocation;
+use velodrome_storage::saved;
 use velodrome_tls::Certificates;
 use velodrome_tuning::{Host, Plan};
 
@@ -34,11 +38,51 @@ use crate::shard::node_state::NodeState;
 const NAME_LEN: usize = 8;
 const RUN_ID_LEN: usize = 40;
 
+/// What a node is built from.
+pub(crate) struct Setup {
+    pub(crate) config: Config,
+    pub(crate) config_file: String,
+    pub(crate) platform: Arc<dyn Platform>,
+    pub(crate) host: Host,
+    pub(crate) plan: Plan,
+    pub(crate) http_threads: usize,
+    /// The name under which the node has restarted itself.
+    pub(crate) new_name: Option<String>,
+    pub(crate) stored: StoredState,
+}
+
+/// What the data directory has beside the keys and the Raft log.
+#[derive(Default)]
+pub(crate) struct StoredState {
+    scripts: ScriptRegistry,
+    indexes: IndexRegistry,
+    last_backup: LastBackup,
+    /// When the latest snapshot was written.
+    snapshot_at_ms: Option<u64>,
+}
+
+impl StoredState {
+    pub(super) fn load(directory: Option<&Path>) -> Result<Self, String> {
+        let snapshot_at_ms = |directory| {
+            let (written_at, _) = saved::state(directory).ok()?;
+            Some(written_at?.duration_since(UNIX_EPOCH).ok()?.as_millis() as u64)
+        };
+        Ok(Self {
+            scripts: Registry::load(directory)?,
+            indexes: Registry::load(directory)?,
+            last_backup: LastBackup::load(directory),
+            snapshot_at_ms: directory.and_then(snapshot_at_ms),
+        })
+    }
+}
+
 /// The node as it has started. The control thread and the HTTP thread reach the shards through it.
-pub(super) struct NodeContext {
-    pub(super) config: Config,
-    pub(super) node_state: Arc<NodeState>,
-    pub(super) mailboxes: Arc<Mailboxes>,
+pub(crate) struct NodeContext {
+    pub(crate) config: Config,
+    pub(super) platform: Arc<dyn Platform>,
+    pub(super) plan: Plan,
+    pub(crate) node_state: Arc<NodeState>,
+    pub(crate) mailboxes: Arc<Mailboxes>,
     pub(super) compression: Arc<CompressionWorker>,
     pub(super) routes: Arc<Routes>,
     pub(super) clock: Clock,
@@ -46,6 +90,8 @@ pub(super) struct NodeContext {
     pub(super) lending: Arc<Lending>,
     pub(super) cpu_sharing: Option<CpuSharing>,
     pub(super) memory_bytes_max: u64,
+    /// When the snapshot that the node has started with was written.
+    pub(super) loaded_snapshot_at_ms: Option<u64>,
     pub(super) watchdog: Mutex<Watchdog>,
     /// The name under which the node restarts, because another has its own.
     pub(super) next_name: OnceLock<String>,
@@ -53,24 +99,20 @@ pub(super) struct NodeContext {
 
 impl NodeContext {
     /// Builds the state that all shards share, and validates the memory limit and the password rules.
-    pub(super) fn new(
-        config: Config,
-        config_file: String,
-        host: &Host,
-        plan: &Plan,
-        http_threads: usize,
-    ) -> Result<Self, String> {
+    pub(crate) fn new(setup: Setup) -> Result<Self, String> {
+        let Setup { config, config_file, platform, host, plan, http_threads, new_name, stored } =
+            setup;
         let shards = plan.shard_cpus.len();
-        let clock = Clock::anchor();
-        let memory_default = capacity::memory_default(host, &config, shards as u64);
+        let clock = Clock::anchored(platform.wall_ms(), platform.boot_ns());
+        let memory_default = capacity::memory_default(&host, &config, shards as u64);
         let machine_bytes = host.memory_bytes.unwrap_or(memory_default);
-        let usable_memory = capacity::usable_memory(host);
+        let usable_memory = capacity::usable_memory(&host);
         let memory_bytes_max =
             config.memory_bytes_max(usable_memory.unwrap_or(machine_bytes), memory_default);
-        let node_id = config.node_id.clone().or_else(|| member_name(&config));
+        let node_id = config.node_id.clone().or_else(|| member_name(&config, &platform, new_name));
         let node_id = node_id.map_or_else(|| new_secret(NAME_LEN), Ok)?;
         let node = NodeId::of_name(&node_id);
-        let mut node_state = NodeState::new(shards, clock.now_ms());
+        let mut node_state = NodeState::new(shards, clock.ms_at(platform.boot_ns()));
         // A second thread on a CPU adds no capacity: it only halves the batches, and costs a context
         // switch for each.
         let connection_shards = config.connection_shards.unwrap_or(plan.cpu_count()).min(shards);
@@ -84,7 +126,7 @@ impl NodeContext {
         node_state.node_id = crate::cluster::long_id(node);
         (node_state.node, node_state.name) = (node, node_id);
         if config.is_clustered() {
-            node_state.spread_client_ids(random_u64()?);
+            node_state.spread_client_ids(platform.random());
         }
         node_state.resp_port = config.resp_port;
         node_state.config_file = config_file;
@@ -105,13 +147,14 @@ impl NodeContext {
         node_state.startup_config.clone_from(&config);
         node_state.startup_memory_bytes_max = memory_bytes_max;
         node_state.users = LatestUsers::of(&config)?.into();
-        node_state.script_store = Registry::load(config.data_dir.as_deref())?.into();
-        node_state.indexes = Registry::load(config.data_dir.as_deref())?.into();
-        node_state.last_backup = LastBackup::load(config.data_dir.as_deref()).into();
+        node_state.script_store = stored.scripts.into();
+        node_state.indexes = stored.indexes.into();
+        node_state.last_backup = stored.last_backup.into();
         node_state.users.get().refuse_exposure(&config)?;
         let mailboxes = Arc::new(Mailboxes::new(shards));
         if config.is_durable() {
-            let aof = Aof::new(shards, config.appendfsync, mailboxes.clone());
+            let aof =
+                Aof::new(shards, config.appendfsync, mailboxes.clone(), platform.boot_clock());
             aof.set_on(config.appendonly);
             node_state.attach_files(aof, mailboxes.clone());
         }
@@ -121,7 +164,7 @@ impl NodeContext {
             false => {
                 let mut routes = Routes::standalone(shards as u16);
                 routes.colocation = Colocation::of(config.colocate_databases.iter().collect());
-                ([random_u64()?, random_u64()?], routes)
+                ([platform.random(), platform.random()], routes)
             }
         };
         let control_cpu = plan.pinned.then_some(plan.control_cpu);
@@ -138,7 +181,15 @@ impl NodeContext {
             watchdog: Mutex::default(),
             next_name: OnceLock::new(),
             memory_bytes_max,
+            loaded_snapshot_at_ms: stored.snapshot_at_ms,
+            platform,
+            plan,
         })
+    }
+
+    /// The node time.
+    pub(super) fn now_ms(&self) -> u64 {
+        self.clock.ms_at(self.platform.boot_ns())
     }
 
     /// Raises the limit on file descriptors, and warns if clients below `--maxclients` may lack one.
@@ -169,26 +220,25 @@ impl NodeContext {
     /// The latest metrics of this node or of another.
     pub(super) fn reading_of(&self, node: NodeId) -> Option<MetricsReading> {
         match node == self.node_state.node {
-            true => Some(self.node_state.read_metrics(self.clock.now_ms())),
+            true => Some(self.node_state.read_metrics(self.now_ms())),
             false => self.node_state.peer_metrics_of(node),
         }
     }
 }
 
 /// The name of a cluster's member that was given none.
-fn member_name(config: &Config) -> Option<String> {
+fn member_name(
+    config: &Config,
+    platform: &Arc<dyn Platform>,
+    new_name: Option<String>,
+) -> Option<String> {
     if !config.is_clustered() {
         return None;
     }
-    if let Ok(name) = std::env::var(RENAMED_VAR) {
-        return Some(name);
-    }
     let others = [config.peer_addresses(), config.join_addresses()].concat();
-    default_name(config.data_dir.as_deref(), &config.bind, config.peer_port(), &others)
-}
-
-pub(super) fn random_u64() -> Result<u64, String> {
-    getrandom::u64().map_err(|error| format!("no random numbers: {error}"))
+    let directory = config.data_dir.as_deref();
+    new_name
+        .or_else(|| default_name(platform, directory, &config.bind, config.peer_port(), &others))
 }
 
 /// Warns if TLS clients would reject the node's certificate at `--moving-address`.

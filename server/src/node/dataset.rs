@@ -2,12 +2,11 @@
 
 use velodrome_engine::{Config as EngineConfig, StartError, Version};
 use velodrome_ids::ShardId;
-use velodrome_process::clock::boot_ns;
 
 use crate::node::context::NodeContext;
 use crate::shard::consumers::{Consumers, Engine};
 
-pub(super) fn engine(id: ShardId, context: &NodeContext) -> Result<Engine, StartError> {
+pub(crate) fn engine(id: ShardId, context: &NodeContext) -> Result<Engine, StartError> {
     let NodeContext { config, node_state, hasher, memory_bytes_max, .. } = context;
     let shards = node_state.shard_count() as u64;
     let quota = memory_bytes_max / shards;
@@ -26,7 +25,7 @@ pub(super) fn engine(id: ShardId, context: &NodeContext) -> Result<Engine, Start
     engine.policy = config.eviction;
     engine.compression = config.compression();
     engine.dictionary_mode = config.dictionary_mode();
-    engine.clock_ns = boot_ns;
+    engine.clock_ns = context.platform.boot_clock();
     engine.start = Version::at_start(node_state.started_ms);
     engine.seed = u64::from(id.number()) + 1;
     Engine::new(engine, Consumers::default())

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::UNIX_EPOCH;
 
 use velodrome_config::{Config, cluster_wide, version};
 use velodrome_control::{ControlHandle, ControlHealth, PathQuality};
@@ -14,22 +13,17 @@ use velodrome_monitoring::observation::{
     ClusterHealth, DiskSpace, NetworkPath, Observation, Persistence,
 };
 use velodrome_monitoring::sample::MetricsReading;
-use velodrome_process::clock::{Clock, wall_ms};
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::Cluster;
-use velodrome_storage::saved;
 
+use crate::node::context::NodeContext;
 use crate::node::periodic::Periodic;
-use crate::shard::node_state::NodeState;
 
 /// The state of the thread.
 pub(super) struct Monitor {
-    node_state: Arc<NodeState>,
+    context: Arc<NodeContext>,
     /// `None` on a standalone node.
     control: Option<ControlHandle>,
-    clock: Clock,
-    /// When the snapshot that the node has started with was written.
-    loaded_snapshot_at_ms: Option<u64>,
     reading: MetricsReading,
     health: Health,
 }
@@ -37,29 +31,24 @@ pub(super) struct Monitor {
 impl Monitor {
     /// Evaluates the node's health, and starts the thread that does so once a second.
     pub(super) fn start(
-        node_state: Arc<NodeState>,
+        context: &Arc<NodeContext>,
         control: Option<ControlHandle>,
-        clock: Clock,
     ) -> Result<Periodic, String> {
-        let mut monitor = Self {
-            loaded_snapshot_at_ms: node_state.config().data_dir.as_deref().and_then(snapshot_at_ms),
-            reading: node_state.read_metrics(clock.now_ms()),
-            health: Health::default(),
-            node_state,
-            control,
-            clock,
-        };
+        let reading = context.node_state.read_metrics(context.now_ms());
+        let mut monitor =
+            Self { context: context.clone(), control, reading, health: Health::default() };
         monitor.evaluate();
-        Periodic::start("monitor", move || monitor.evaluate())
+        Periodic::start(&*context.platform, "monitor", move || monitor.evaluate())
             .map_err(|error| format!("cannot start the monitor thread: {error}"))
     }
 
     fn evaluate(&mut self) {
-        let config = self.node_state.config();
-        let cluster = self.node_state.cluster(&config);
+        let node_state = &self.context.node_state;
+        let config = node_state.config();
+        let cluster = node_state.cluster(&config);
         let observation = self.observe(&config, &cluster);
-        let now = self.node_state.read_metrics(self.clock.now_ms());
-        let place = (&*cluster, self.node_state.node);
+        let now = node_state.read_metrics(self.context.now_ms());
+        let place = (&*cluster, node_state.node);
         for transition in self.health.update((&self.reading, &now), observation, place, &config) {
             match transition {
                 Transition::Fired(alert) => {
@@ -71,18 +60,18 @@ impl Monitor {
             }
         }
         if config.is_clustered() {
-            let reports = self.node_state.recent_peer_metrics(now.at_ms).into_iter();
+            let reports = node_state.recent_peer_metrics(now.at_ms).into_iter();
             let reports = reports.filter(|(node, _)| name_if_up(&cluster, *node).is_some());
             let parse =
                 |(node, json): (NodeId, Vec<u8>)| Some((node, serde_json::from_slice(&json).ok()?));
-            self.health.merge(&cluster, self.node_state.node, reports.filter_map(parse).collect());
+            self.health.merge(&cluster, node_state.node, reports.filter_map(parse).collect());
         }
         self.reading = now;
-        self.node_state.set_health(self.health.clone());
+        node_state.set_health(self.health.clone());
     }
 
     fn observe(&self, config: &Config, cluster: &Cluster) -> Observation {
-        let node_state = &*self.node_state;
+        let node_state = &*self.context.node_state;
         let control = self.control.as_ref().map(ControlHandle::take_health).unwrap_or_default();
         let ControlHealth { lacks_leader, slowest_write_us, paths, mut versions, .. } = control;
         let is_member = node_state.is_member();
@@ -102,7 +91,7 @@ impl Monitor {
         let persistence = |directory| self.persistence(directory, slowest_write_us);
         let election = control.election.as_deref().filter(|_| is_member && !lacks_leader);
         Observation {
-            wall_ms: wall_ms(),
+            wall_ms: self.context.platform.wall_ms(),
             cluster: ClusterHealth::of(election.unwrap_or(cluster), &vitals),
             replicas: replicas.collect(),
             vitals,
@@ -122,21 +111,21 @@ impl Monitor {
     }
 
     fn persistence(&self, directory: &Path, raft_write_us: u64) -> Persistence {
-        let aof = self.node_state.aof.as_deref().filter(|aof| aof.is_on());
-        let snapshots = self.node_state.snapshots.as_deref();
+        let aof = self.context.node_state.aof.as_deref().filter(|aof| aof.is_on());
+        let snapshots = self.context.node_state.snapshots.as_deref();
         let written_at_ms = snapshots.map(|it| it.last.wall_ms.load(Ordering::Relaxed));
-        let disk = rustix::fs::statvfs(directory).ok().filter(|disk| disk.f_blocks > 0);
+        let disk = self.context.platform.disk_space(directory).ok().filter(|it| it.size_bytes > 0);
         Persistence {
             has_aof: aof.is_some(),
             is_aof_unwritable: aof.is_some_and(|aof| aof.is_full_or_failed()),
             has_snapshots: snapshots.is_some(),
             has_snapshot_failed: snapshots.is_some_and(|it| it.has_failed()),
-            snapshot_at_ms: written_at_ms.filter(|ms| *ms > 0).or(self.loaded_snapshot_at_ms),
+            snapshot_at_ms: written_at_ms
+                .filter(|ms| *ms > 0)
+                .or(self.context.loaded_snapshot_at_ms),
             snapshot_bytes: snapshots.map_or(0, |it| it.last.bytes.load(Ordering::Relaxed)),
-            disk: disk.map(|disk| DiskSpace {
-                size_bytes: disk.f_blocks.saturating_mul(disk.f_frsize),
-                free_bytes: disk.f_bavail.saturating_mul(disk.f_frsize),
-            }),
+            disk: disk
+                .map(|disk| DiskSpace { size_bytes: disk.size_bytes, free_bytes: disk.free_bytes }),
             slowest_write_us: aof.map_or(0, |aof| aof.take_slowest_us()).max(raft_write_us),
         }
     }
@@ -144,10 +133,4 @@ impl Monitor {
 
 fn name_if_up(cluster: &Cluster, node: NodeId) -> Option<String> {
     cluster.nodes.get(&node).filter(|state| !state.is_down).map(|state| state.info.name.clone())
-}
-
-/// When the latest snapshot in a data directory was written.
-fn snapshot_at_ms(directory: &Path) -> Option<u64> {
-    let (written_at, _) = saved::state(directory).ok()?;
-    Some(written_at?.duration_since(UNIX_EPOCH).ok()?.as_millis() as u64)
 }

@@ -9,7 +9,7 @@ const REFUSAL: &str = "Errors trying to SHUTDOWN. Check logs.";
 
 /// Writes the last snapshot, if the data needs one, and returns the outcome. If that fails and the
 /// node `may_stay`, it returns `None` and serves as before, unless a client has sent FORCE.
-pub(super) fn save_or_stay(
+pub(super) async fn save_or_stay(
     node_state: &NodeState,
     mailboxes: &Mailboxes,
     may_stay: bool,
@@ -19,7 +19,8 @@ pub(super) fn save_or_stay(
     let mut requests = take_requests();
     let is_forced = requests.iter().any(|it| it.how.force)
         || node_state.aof.as_ref().is_some_and(|aof| aof.has_ended());
-    let saved = snapshots.save_for_stop(node_state, requests.iter().find_map(|it| it.how.save));
+    let saved =
+        snapshots.save_for_stop(node_state, requests.iter().find_map(|it| it.how.save)).await;
     let stays = saved.is_err() && may_stay && !is_forced;
     if stays {
         tracing::error!(

@@ -92,11 +92,11 @@ pub(crate) struct Turn<W> {
 }
 
 impl Turn<Driver> {
-    /// Loads the shard's data. If that outlasts the grace period, it also runs turns, so that
-    /// clients get LOADING errors.
+    /// Replays the shard's data, and waits for the other shards to do so. If that outlasts the grace
+    /// period, it also runs turns, so that clients get LOADING errors.
     pub(crate) fn load(
         &mut self,
-        mut replay: Replay,
+        replay: &mut Replay,
         replayed: WaitGroup,
     ) -> Result<LoggedPositions, Failure> {
         loop {
@@ -104,8 +104,6 @@ impl Turn<Driver> {
                 replay.step(self.shard.store.engine_mut(), self.clock.now_ms())?
             {
                 replayed.wait();
-                let Shard { store, env, .. } = &mut self.shard;
-                replay.finish(store.engine_mut(), env, self.clock.now_ms())?;
                 return Ok(positions);
             }
             if self.loading_grace_left().is_none() {
@@ -127,7 +125,7 @@ impl Turn<Driver> {
     /// Runs the shard's event loop until the node stops.
     pub(super) fn run(mut self, sharing: Option<&CpuSharing>) -> io::Result<()> {
         while let Some(timeout) = self.loading_grace_left() {
-            // `Node::start` wakes this thread when all shards have loaded.
+            // `Machine::release_shards` wakes this thread when all shards have loaded.
             std::thread::park_timeout(timeout);
         }
         self.shard.env.metrics.turn_times.start(self.wire.cpu_ns());
@@ -152,8 +150,7 @@ impl Turn<Driver> {
             }
             self.turn();
         }
-        self.shard.append_entry();
-        self.shard.publish();
+        self.finish();
         Ok(())
     }
 
@@ -172,7 +169,9 @@ impl Turn<Driver> {
     #[inline]
     fn sleep(&mut self, has_siblings: bool) -> io::Result<()> {
         let may_sleep = !has_siblings || self.endpoint.announce_sleep();
-        self.wire.poll(if may_sleep { Wait::Until(self.stop_at_ns) } else { Wait::Now })?;
+        let stop_at_ns =
+            self.stop_at_ns.map(|it| mono_ns() + it.saturating_sub(self.wire.now_ns()));
+        self.wire.poll(if may_sleep { Wait::Until(stop_at_ns) } else { Wait::Now })?;
         self.endpoint.announce_wake_up();
         Ok(())
     }
@@ -238,7 +237,7 @@ impl<W: Wire> Turn<W> {
         }
         if self.stop_at_ns.is_none() {
             let left_ms = drain.time_left().map_or(u64::MAX, |it| it.as_millis() as u64);
-            self.stop_at_ns = Some(mono_ns() + left_ms.min(DRAIN_MS_MAX) * 1_000_000);
+            self.stop_at_ns = Some(self.wire.now_ns() + left_ms.min(DRAIN_MS_MAX) * 1_000_000);
             self.wire.stop_listening();
             self.shard.worker.stop(&mut self.wire);
             self.shard.env.streams.end();
@@ -259,7 +258,13 @@ impl<W: Wire> Turn<W> {
         }
         // The commit of a transaction that has replied may still be in the mailbox.
         self.mailboxes.all_drained() && self.shard.store.participants().is_idle()
-            || self.stop_at_ns.is_some_and(|at_ns| mono_ns() >= at_ns)
+            || self.stop_at_ns.is_some_and(|at_ns| self.wire.now_ns() >= at_ns)
+    }
+
+    /// Hands over what the last turn has left, once the shard has stopped.
+    pub(crate) fn finish(&mut self) {
+        self.shard.append_entry();
+        self.shard.publish();
     }
 
     /// Whether work is pending, so that the event loop must not sleep.
@@ -347,11 +352,13 @@ impl<W: Wire> Turn<W> {
                     self.shard.env.client_budget.spare_mappings_bytes_max(),
                 );
         }
+        self.shard.renew_metrics_if_due();
         self.shard.store.request_memory_if_low(&mut self.shard.env);
         self.send_batches();
         self.close_finished();
         self.end_grace_periods();
         self.run_maintenance();
+        self.shard.review_metrics();
         self.answer_quiescence();
         self.end_turn();
     }
@@ -375,6 +382,7 @@ impl<W: Wire> Turn<W> {
     /// Processes events from the control thread and other background threads.
     fn take_shard_events(&mut self) {
         while let Some(event) = self.mailboxes.next_event(self.shard.env.id) {
+            self.shard.env.metrics.activity += 1;
             match event {
                 ShardEvent::Control(ControlEvent::Cluster { cluster, me }) => {
                     if self.shard.loans.has_any() {
@@ -397,7 +405,8 @@ impl<W: Wire> Turn<W> {
                     drop(guard);
                 }
                 ShardEvent::Control(ControlEvent::Link { peer, link, socket, session }) => {
-                    match self.wire.adopt(socket, session.map(|session| *session)) {
+                    let session = session.map(|session| *session);
+                    match self.wire.adopt_link(socket, session) {
                         Ok(conn) => self.shard.linked(conn, peer, link),
                         Err(error) => {
                             tracing::warn!(%error, "cannot register a connection to another node");
@@ -473,6 +482,9 @@ impl<W: Wire> Turn<W> {
         let open: usize = shards.map(|shard| connections.of(shard)).sum();
         if open >= self.shard.env.config.maxclients {
             self.shard.worker.clients_mut().rejected += 1;
+            // The error leaves at once.
+            self.shard.env.metrics.activity += 1;
+            self.shard.review_metrics();
             return clients::send_max_clients_error(&socket, listener_kind);
         }
         let to = match listener_kind.scope() {
@@ -484,6 +496,7 @@ impl<W: Wire> Turn<W> {
             let profile = clients::profile(&socket, listener_kind);
             self.adopt(socket, profile, listener_kind.scope());
         } else {
+            self.shard.env.node_state.gauges[to.index()].client_freshness.outdate();
             self.shard.env.send(to, Message::Adopt { socket, listener: listener_kind });
         }
     }
@@ -499,6 +512,7 @@ impl<W: Wire> Turn<W> {
             // The socket was in transit when the node began to stop.
             return self.count_closed();
         }
+        self.shard.env.metrics.activity += 1;
         let accept = || self.shard.env.node_state.certificates.accept().map_err(io::Error::other);
         let session = profile.is_encrypted.then(accept).transpose();
         match session.and_then(|session| self.wire.adopt(socket, session)) {
@@ -511,6 +525,7 @@ impl<W: Wire> Turn<W> {
     }
 
     fn closed(&mut self, conn: ConnId) {
+        self.shard.env.metrics.activity += 1;
         self.shard.closed(conn);
         self.half_closed.retain(|(other, _)| *other != conn);
         self.count_closed();
@@ -582,6 +597,7 @@ impl<W: Wire> Turn<W> {
     /// of two shards from 1.68 to 1.61 times that of one. A wake-up costs 12 µs in a virtual
     /// machine.
     fn post_batches(&mut self) {
+        self.shard.review_metrics();
         // Submit these before any reply is sent, so that the client's next operation is ordered
         // after them.
         for (ticket, operation) in std::mem::take(self.shard.worker.operations_mut()) {

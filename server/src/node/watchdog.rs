@@ -1,9 +1,10 @@
 //! Finds out whether this node is sick: its disk is unwritable or hangs, or a shard has stalled.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::thread::{Pid, gettid};
+use tokio::time::Instant;
 use velodrome_ids::ShardId;
 use velodrome_ring::vitals::Sickness;
 

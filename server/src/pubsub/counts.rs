@@ -12,8 +12,9 @@ use std::sync::Arc;
 
 use hashbrown::HashMap;
 use serde::{Deserialize, Serialize};
-use velodrome_protocol::command::Topic;
+use velodrome_protocol::command::{PubSubCommand, Topic};
 use velodrome_protocol::glob;
+use velodrome_protocol::resp::Encoder;
 use velodrome_ring::replication::Member;
 
 use crate::limits::ECHO_MS_MAX;
@@ -63,13 +64,29 @@ impl SubscriberCounts {
     /// Applies the changes of one of this node's shards, and returns the update for other nodes.
     pub(crate) fn change(&mut self, changes: Vec<CountChange>) -> CountUpdate {
         self.version += 1;
-        let counts = changes.into_iter().map(|CountChange { topic, name, is_added }| {
-            let before = self.names[topic as usize].get(&name).copied().unwrap_or(0);
-            let count = if is_added { before + 1 } else { before - 1 };
-            self.set(topic, name.clone(), count);
-            (topic, SharedBytes(name), count)
+        let counts = changes.into_iter().map(|change| {
+            let count = self.apply(&change);
+            (change.topic, SharedBytes(change.name), count)
         });
         CountUpdate { counts: counts.collect(), version: self.version, is_whole: false }
+    }
+
+    /// Returns the name's new count.
+    pub(crate) fn apply(&mut self, CountChange { topic, name, is_added }: &CountChange) -> u32 {
+        let before = self.names[*topic as usize].get(name).copied().unwrap_or(0);
+        let count = if *is_added { before + 1 } else { before - 1 };
+        self.set(*topic, name.clone(), count);
+        count
+    }
+
+    /// How many channels, patterns and shard channels have subscribers.
+    pub(crate) fn name_counts(&self) -> [usize; 3] {
+        self.names.each_ref().map(HashMap::len)
+    }
+
+    /// The whole node's part of PUBSUB.
+    pub(crate) fn write(&self, command: &PubSubCommand<'_>, out: &mut Encoder<'_>) {
+        write_names(&self.names, |count| *count as usize, command, out);
     }
 
     /// The update for a node that may have missed earlier ones.
@@ -104,6 +121,30 @@ impl SubscriberCounts {
             _ => _ = self.names[topic as usize].insert(name, count),
         }
     }
+}
+
+/// A part of PUBSUB, from the names of each [`Topic`] and the `count` of a name's subscribers.
+pub(super) fn write_names<T>(
+    all: &[HashMap<Arc<[u8]>, T>; 3],
+    count: fn(&T) -> usize,
+    command: &PubSubCommand<'_>,
+    out: &mut Encoder<'_>,
+) {
+    let (topic, pattern) = match command {
+        PubSubCommand::NumSub { topic, channels } => {
+            out.array(2 * channels.len());
+            for channel in channels.iter() {
+                out.bulk(channel);
+                out.integer(all[*topic as usize].get(channel).map_or(0, count) as i64);
+            }
+            return;
+        }
+        PubSubCommand::Channels { topic, pattern } => (*topic, *pattern),
+        _ => (Topic::Pattern, None),
+    };
+    let matches = |name: &&Arc<[u8]>| pattern.is_none_or(|pattern| glob::matches(pattern, name));
+    let names: Vec<_> = all[topic as usize].keys().filter(matches).collect();
+    out.bulks(names.into_iter());
 }
 
 impl RemoteCounts {

@@ -32,9 +32,7 @@ use velodrome_protocol::resp::Encoder;
 use crate::limits::{MESSAGE_WEIGHT_BYTES_MAX, SHARED_MESSAGE_BYTES_MIN};
 
 pub(crate) use events::Events;
-pub(crate) use subscriptions::{
-    Subscriptions, Topics, count_names, distinct_names, sum_subscribers, write_shard_reply,
-};
+pub(crate) use subscriptions::{Subscriptions, Topics, distinct_names, sum_subscribers};
 
 /// A published message in transit to subscribers.
 #[derive(Clone, Debug, Serialize, Deserialize)]

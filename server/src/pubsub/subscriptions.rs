@@ -1,7 +1,5 @@
 //! The subscriptions of a shard's clients.
 
-use std::fmt::Write;
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
 use hashbrown::{HashMap, HashSet};
@@ -11,7 +9,7 @@ use velodrome_protocol::command::{PubSubCommand, Topic};
 use velodrome_protocol::glob;
 use velodrome_protocol::resp::{Args, Encoded, Encoder};
 
-use crate::pubsub::counts::CountChange;
+use crate::pubsub::counts::{CountChange, write_names};
 
 /// Approximate memory of a subscription, without the bytes of its name.
 const SUBSCRIPTION_BYTES: usize = 256;
@@ -145,46 +143,10 @@ impl Subscriptions {
         named.map(|conn| (*conn, None)).chain(matched)
     }
 
-    /// Appends a fingerprint of each name, with which INFO deduplicates names across shards.
-    pub(crate) fn write_fingerprints(&self, text: &mut String) {
-        for (topic, names) in self.names.iter().enumerate() {
-            for name in names.keys() {
-                let mut hasher = DefaultHasher::new();
-                name.hash(&mut hasher);
-                // Writing to a string cannot fail.
-                let _ = write!(text, "{topic}{:x} ", hasher.finish());
-            }
-        }
+    /// This shard's part of PUBSUB.
+    pub(crate) fn write(&self, command: &PubSubCommand<'_>, out: &mut Encoder<'_>) {
+        write_names(&self.names, Vec::len, command, out);
     }
-}
-
-/// How many channels, patterns and shard channels these fingerprints stand for.
-pub(crate) fn count_names<'a>(fingerprints: impl Iterator<Item = &'a str>) -> [usize; 3] {
-    let names: HashSet<&str> = fingerprints.flat_map(str::split_whitespace).collect();
-    ["0", "1", "2"].map(|topic| names.iter().filter(|name| name.starts_with(topic)).count())
-}
-
-/// One shard's part of PUBSUB.
-pub(crate) fn write_shard_reply(
-    all: &Subscriptions,
-    command: &PubSubCommand<'_>,
-    out: &mut Encoder<'_>,
-) {
-    let (topic, pattern) = match command {
-        PubSubCommand::NumSub { topic, channels } => {
-            out.array(2 * channels.len());
-            for channel in channels.iter() {
-                out.bulk(channel);
-                out.integer(all.names[*topic as usize].get(channel).map_or(0, Vec::len) as i64);
-            }
-            return;
-        }
-        PubSubCommand::Channels { topic, pattern } => (*topic, *pattern),
-        _ => (Topic::Pattern, None),
-    };
-    let matches = |name: &&Arc<[u8]>| pattern.is_none_or(|pattern| glob::matches(pattern, name));
-    let names: Vec<_> = all.names[topic as usize].keys().filter(matches).collect();
-    out.bulks(names.into_iter());
 }
 
 /// The distinct names on all shards, for PUBSUB CHANNELS and NUMPAT.
@@ -230,9 +192,6 @@ mod tests {
         assert_eq!(receivers(&all, Topic::ShardChannel, b"news"), 1);
         assert_eq!((ones.count(Topic::Channel), others.count(Topic::Pattern)), (2, 2));
         assert_eq!(others.count(Topic::ShardChannel), 1);
-        let mut fingerprints = String::new();
-        all.write_fingerprints(&mut fingerprints);
-        assert_eq!(count_names([&*fingerprints, &*fingerprints].into_iter()), [2, 1, 1]);
         for (conn, topics) in [(one, &mut ones), (other, &mut others)] {
             for topic in [Topic::Channel, Topic::Pattern, Topic::ShardChannel] {
                 for name in topics.names(topic) {

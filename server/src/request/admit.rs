@@ -27,6 +27,7 @@ use crate::shard::node_state::AWAITS_CLUSTER;
 use crate::shard::parsed::LocatedKey;
 use crate::shard::restrictions::{Demand, Refusal, Restriction};
 use crate::shard::store::operations::EXCEEDS_REPLICAS;
+use crate::shard::worker::forwarding;
 use crate::transaction::job::uses_closed;
 
 /// What becomes of a client's request.
@@ -294,8 +295,10 @@ impl Shard {
         let verdict = if self.env.mail.waiting.is_restricted(from, conn) {
             Some(Verdict::Waits)
         } else if routes.is_local(from) {
-            // Its client's shard has admitted it, but a restriction may have begun while it waited for stores.
-            let is_late = batch.waited.has_queued && !Bug::UnpausedScript.is_planted();
+            // Its client's shard has admitted it, but a restriction may have begun while it waited for
+            // stores or for a primary.
+            let is_late = batch.waited.has_queued && !Bug::UnpausedScript.is_planted()
+                || forwarding::is_forwarded(conn);
             let command = spec.decode(args).ok();
             is_late.then(|| self.node_obstacle(spec, command.as_ref(), None, false)).flatten()
         } else if !routes.is_local(routes.shard_of(request.slot)) {

@@ -185,6 +185,8 @@ impl Shard {
 
     /// Replies to a client whose operation another thread has completed.
     pub(crate) fn operated(&mut self, ticket: Ticket, outcome: &Result<SimpleReply, String>) {
+        // It may have removed scripts or functions, whose memory all shards report.
+        self.env.node_state.gauges.iter().for_each(|gauges| gauges.client_freshness.outdate());
         // The connection has run no command since.
         if let (Ticket::Reply { conn, .. }, Err(_)) = (ticket, outcome) {
             let spec = self.worker.session(conn).and_then(|session| session.last_command());

@@ -79,6 +79,7 @@ impl Shard {
         key: Option<&LocatedKey<'_>>,
         wire: &mut impl Wire,
     ) -> bool {
+        self.env.metrics.activity += 1;
         // A SELECT may have run since the key was located.
         let key = key.filter(|key| key.db == session.db());
         match self.admit(session, spec, args, key) {

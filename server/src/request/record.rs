@@ -484,12 +484,11 @@ impl Shard {
             let (threshold, entries_max) = self.env.config.command_log_limits()[log as usize];
             let is_reached = |it| amount > it || amount == it && log == CommandLog::Slow;
             if u64::try_from(threshold).is_ok_and(is_reached) {
-                let id = self.env.node_state.next_log_id(log);
                 let at_s = self.env.ctx.wall_ms() / 1000;
                 let excerpt = excerpt.clone();
                 let client = [peer.clone(), name.clone()];
-                let entry = SlowCommand { id, at_s, amount, excerpt, client };
-                self.env.metrics.command_logs[log as usize].record(entry, entries_max);
+                let entry = SlowCommand { at_s, amount, excerpt, client };
+                self.env.node_state.command_logs[log as usize].lock().record(entry, entries_max);
             }
         }
     }
@@ -543,7 +542,7 @@ impl Shard {
     fn took(&mut self, spike: Spike, ms: u64) {
         let threshold_ms = self.env.config.latency_threshold_ms;
         if threshold_ms > 0 && ms >= threshold_ms {
-            self.env.metrics.latency_events.add(spike, self.env.ctx.wall_ms() / 1000, ms);
+            self.env.node_state.latency_events.lock().add(spike, self.env.ctx.wall_ms() / 1000, ms);
         }
     }
 }

@@ -5,16 +5,20 @@
 //! or for a script that has not begun, on the shard of its keys. A script that only lacks a store or
 //! meets a lock is rolled back, and goes to its home instead (`home.rs`).
 
+use velodrome_ids::ShardId;
+use velodrome_metrics::freshness::Need;
 use velodrome_protocol::command::{ClusterCommand, Command, Route};
+use velodrome_protocol::resp::Proto;
 use velodrome_transactions::Call;
 
 use crate::admin;
+use crate::mail::batch::Scope;
 use crate::pubsub::receipts::Sender;
 use crate::request::record::Progress;
 use crate::session::Session;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
-use crate::transaction::job::{is_usually_short, slots_of};
+use crate::transaction::job::{is_question, is_usually_short, scope_of, slots_of};
 use crate::transaction::runtime::direct::{Interrupted, Origin};
 use crate::transaction::table::Start;
 
@@ -101,7 +105,7 @@ impl Shard {
             _ => {}
         }
         if !matches!(call.command.route(), Route::Key(_) | Route::Keys(_)) {
-            return true;
+            return !self.answers_at_once(session, call, wire);
         }
         if self.env.routes.is_clustered() && !session.replies().is_empty() {
             // Its locks would overtake an earlier request that is being retried.
@@ -116,6 +120,50 @@ impl Shard {
             self.reply_with_error(session, &text);
             return false;
         }
+        true
+    }
+
+    /// Answers a question about the node, unless it needs a message.
+    #[inline(never)]
+    fn answers_at_once(
+        &mut self,
+        session: &mut Session,
+        call: &Call<'_>,
+        wire: &mut impl Wire,
+    ) -> bool {
+        let command = &call.command;
+        let caller = session.caller();
+        let is_about_this_node = match scope_of(command, call.source, &caller) {
+            Scope::Cluster => !self.env.routes.is_clustered(),
+            Scope::Node => true,
+            Scope::Core => false,
+        };
+        if !(is_question(command) || matches!(command, Command::PubSub(_)))
+            || !is_about_this_node
+            || matches!(command, Command::Memcached(_))
+                != matches!(caller.proto, Proto::Memcached(_))
+            || !self.is_in_order(session)
+            || self.env.has_own_batch()
+        {
+            return false;
+        }
+        let need = admin::need_of(command);
+        let mut shards = ShardId::all(self.env.node_state.shard_count());
+        if need > Need::Nothing && !shards.all(|shard| self.refresh_metrics_of(shard, need)) {
+            return false;
+        }
+        // It was taken for activity when it began to run.
+        self.env.metrics.activity = self.env.metrics.activity.saturating_sub(1);
+        let mut reply = self.new_reply();
+        admin::answer(
+            self,
+            (&caller, Some(session)),
+            command,
+            &[],
+            &mut reply.encoder(caller.proto),
+        );
+        self.record_reply(self.env.id, call.spec, &reply);
+        self.send_reply(session, reply, None, wire);
         true
     }
 }

@@ -304,6 +304,8 @@ pub(crate) struct Session {
     slow_since_ms: Option<u64>,
     /// While it has unread output: when it last made progress, and `sent_total` at that time.
     progress: Option<(u64, u64)>,
+    /// The ticks since then.
+    slow_ticks: u8,
     /// Bytes that the peer had read at the last check.
     sent_total: u64,
     /// The current command or, between commands, the last one.
@@ -344,6 +346,7 @@ impl Session {
             is_leaving: false,
             slow_since_ms: None,
             progress: None,
+            slow_ticks: 0,
             sent_total: 0,
             last_command: None,
             queued: None,

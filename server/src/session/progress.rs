@@ -2,7 +2,7 @@
 
 use crate::limits::{
     HANDSHAKE_MS_MAX, OUTPUT_SLOW_BYTES, OUTPUT_SLOW_MS_MAX, PROGRESS_BYTES_MIN, STUCK_MS_MIN,
-    UNREAD_WARN_MS,
+    STUCK_TICKS_MIN, UNREAD_WARN_MS,
 };
 use crate::session::Session;
 use crate::session::wire::Wire;
@@ -17,6 +17,7 @@ impl Session {
         let stalled_since_ms = self.slow_since_ms.filter(|_| read_bytes == 0);
         self.slow_since_ms = (unsent > 0).then(|| stalled_since_ms.unwrap_or(now_ms));
         let last = self.progress.filter(|(_, total)| self.sent_total < total + PROGRESS_BYTES_MIN);
+        self.slow_ticks = if last.is_some() { self.slow_ticks.saturating_add(1) } else { 0 };
         self.progress = (unsent > 0).then(|| last.unwrap_or((now_ms, self.sent_total)));
         if self.waits_for_server() || !self.replies.is_empty() || unsent > 0 || read_bytes > 0 {
             self.profile.busy_ms = now_ms;
@@ -66,15 +67,18 @@ impl Session {
     /// one that receives pushes: it must catch up, because backpressure cannot stop them.
     pub(crate) fn is_stuck(&self, now_ms: u64) -> bool {
         let receives_pushes = self.topics.is_some() || self.profile.has_tracked;
-        let since_ms =
-            if receives_pushes { self.profile.unread_since_ms } else { self.slow_since_ms };
+        let since_ms = match receives_pushes {
+            true => self.profile.unread_since_ms,
+            false => self.slow_since_ms.filter(|_| self.slow_ticks >= STUCK_TICKS_MIN),
+        };
         since_ms.is_some_and(|it| now_ms >= it + STUCK_MS_MIN) || self.is_stuck_mid_request(now_ms)
     }
 
     /// Whether the client is stuck, or reads so little that it would keep its memory for long.
     pub(crate) fn reads_slowly(&self, now_ms: u64) -> bool {
         self.is_stuck(now_ms)
-            || self.progress.is_some_and(|(at_ms, _)| now_ms >= at_ms + STUCK_MS_MIN)
+            || self.slow_ticks >= STUCK_TICKS_MIN
+                && self.progress.is_some_and(|(at_ms, _)| now_ms >= at_ms + STUCK_MS_MIN)
     }
 
     /// Whether the client is in the middle of a request or transaction, and has sent nothing for

@@ -3,6 +3,7 @@
 use std::io;
 use std::os::fd::OwnedFd;
 
+use velodrome_control::platform::Socket;
 use velodrome_net::{ConnId, Driver, Event, SharedBytes, Waker, mono_ns};
 use velodrome_process::clock::{boot_ns, thread_cpu_ns, wall_ms};
 
@@ -19,6 +20,14 @@ pub(crate) trait Wire {
     /// Takes over an accepted socket, encrypted if there is a `session`.
     fn adopt(&mut self, socket: OwnedFd, session: Option<rustls::Connection>)
     -> io::Result<ConnId>;
+    /// The same for a link that the control thread has opened.
+    fn adopt_link(
+        &mut self,
+        socket: Box<dyn Socket>,
+        session: Option<rustls::Connection>,
+    ) -> io::Result<ConnId> {
+        self.adopt(socket.into_fd()?, session)
+    }
     /// The verified certificate of a TLS client that has sent bytes.
     fn peer_certificate(&self, conn: ConnId) -> Option<&[u8]>;
     /// Stops accepting connections.

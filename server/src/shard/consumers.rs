@@ -63,8 +63,8 @@ pub(crate) struct Consumers {
     pub(crate) aof_records: Option<Records>,
     /// If only a snapshot takes them: the first slot that it has not reached.
     pub(crate) unrecorded_slot: Option<Slot>,
-    /// The append-only log may refer to an item instead of repeating it. Not while a snapshot is taken, which could
-    /// have neither key of a rename.
+    /// The append-only log may refer to an item instead of repeating it. Not until a snapshot has ended in all
+    /// stores: it could have neither key of a rename, and `/load` cannot apply such a record.
     pub(crate) logs_renames: bool,
     /// The physical database, the key and the version of the item that is being renamed.
     origin: Option<(u8, Vec<u8>, Version)>,

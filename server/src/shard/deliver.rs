@@ -121,7 +121,10 @@ impl Shard {
     fn deliver_some(&mut self, delivery: &mut Delivery, wire: &mut impl Wire) -> bool {
         let Delivery { from, position: base, ref mut batch } = *delivery;
         // Moving quota does not count as work, or two full shards would keep each other awake.
-        self.served_other_shard |= batch.entries.iter().any(|entry| !entry.is_quota());
+        if batch.entries.iter().any(|entry| !entry.is_quota()) {
+            self.served_other_shard = true;
+            self.env.metrics.activity += 1;
+        }
         self.env.metrics.command_times.since_ns = batch.queued_ns;
         while let Some(entry) = batch.entries.front() {
             match entry {

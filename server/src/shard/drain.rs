@@ -4,8 +4,9 @@
 use std::sync::OnceLock;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU8};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use tokio::time::Instant;
 use velodrome_ids::ShardId;
 
 use crate::limits::DRAIN_MAX;

@@ -1,15 +1,21 @@
-//! What a shard publishes about itself.
+//! What a shard publishes about itself, and how a question finds current metrics.
+//!
+//! A question reads those of an idle shard as they are. It publishes those of an outdated store itself,
+//! if that is lent. Only a shard that is at work, or whose clients have outdated what the question
+//! needs, is asked by message.
 
 use std::sync::LazyLock;
 use std::sync::atomic::Ordering::Relaxed;
 
+use velodrome_ids::ShardId;
 use velodrome_metrics::errors::MAXCLIENTS;
+use velodrome_metrics::freshness::{Need, Renewal};
 use velodrome_metrics::gauges::Snapshot;
 use velodrome_protocol::command::find;
 
+use crate::limits::TTL_ESTIMATE_INTERVAL_MS;
 use crate::session::Session;
 use crate::shard::Shard;
-use crate::shard::key_counts::KeyCounts;
 
 /// The commands with which workers fetch jobs, by `Spec::id`.
 static QUEUE_READS: LazyLock<Vec<usize>> = LazyLock::new(|| {
@@ -18,30 +24,92 @@ static QUEUE_READS: LazyLock<Vec<usize>> = LazyLock::new(|| {
 });
 
 impl Shard {
-    /// Publishes this shard's metrics, and returns the rest of what INFO needs of it: a line of
-    /// [`KeyCounts`], a line of subscriptions and a line of errors.
-    pub(crate) fn info_report(&mut self) -> String {
-        self.worker.host().drop_old_programs();
-        self.estimate_ttls();
-        self.publish();
-        let node_state = &self.env.node_state;
-        let published = node_state.gauges[self.env.id.index()].snapshot();
-        let counts = (node_state.node, KeyCounts::of(&published));
-        let mut text = serde_json::to_string(&counts).expect("numbers are JSON") + "\n";
-        self.worker.pubsub().subscriptions.write_fingerprints(&mut text);
-        text.push('\n');
-        self.env.metrics.calls.write_errors(&mut text);
-        text
+    /// Tells the node if this shard has counted more than it has published. It must precede whatever
+    /// lets a client know of that.
+    #[inline]
+    pub(crate) fn review_metrics(&mut self) {
+        if std::mem::take(&mut self.env.metrics.activity) > 0 {
+            self.env.node_state.gauges[self.env.id.index()].client_freshness.outdate();
+            self.store.outdate_metrics(&self.env);
+        } else {
+            self.store.review_metrics(&self.env);
+        }
     }
 
-    /// Samples the TTLs for INFO. Other nodes use the published result, so ticks do this too.
-    pub(crate) fn estimate_ttls(&mut self) {
-        self.ttl_estimates = self.store.engine().estimate_ttls(self.env.ctx.now_ms);
+    /// Brings another shard's metrics up to date for a question. Returns false if that takes a message.
+    pub(crate) fn refresh_metrics_of(&mut self, shard: ShardId, need: Need) -> bool {
+        let Self { env, loans, .. } = self;
+        if need == Need::Nothing || shard == env.id {
+            return true;
+        }
+        // The commit of a transaction that has replied may still be on its way.
+        if env.mail.outbox[shard].concerns_store() || env.mailboxes.has_store_batches(shard) {
+            return false;
+        }
+        let gauges = &env.node_state.gauges[shard.index()];
+        if need >= Need::Clients && !gauges.client_freshness.is_current() {
+            return false;
+        }
+        // A loan outdates a store only at its end.
+        let is_current = gauges.store_freshness.is_current() && loans.get(shard).is_none();
+        is_current || loans.inspect(env, shard, |store| store.refresh_metrics(env))
+    }
+
+    /// Brings this shard's metrics up to date for a question. `taken` is the session that asks.
+    pub(crate) fn refresh_own_metrics(&mut self, need: Need, taken: Option<&mut Session>) {
+        let gauges = &self.env.node_state.gauges[self.env.id.index()];
+        let is_store_current =
+            self.env.metrics.activity == 0 && gauges.store_freshness.is_current();
+        match need {
+            Need::Nothing => {}
+            Need::Stores if is_store_current => {}
+            Need::Stores => self.store.refresh_metrics(&self.env),
+            Need::Clients if is_store_current && gauges.client_freshness.is_current() => {}
+            Need::Clients | Need::Calls => {
+                self.worker.host().drop_old_programs();
+                self.store.estimate_ttls(self.env.ctx.now_ms, 0);
+                self.publish_with(taken);
+            }
+        }
+    }
+
+    /// Publishes for a question that has come by message, and spares the next ones theirs.
+    pub(crate) fn publish_on_request(&mut self) {
+        self.refresh_own_metrics(Need::Calls, None);
+        self.env.metrics.renewal = self.env.metrics.renewal.max(Renewal::AfterThisTurn);
+    }
+
+    /// Renews the metrics at the end of a turn in which this shard has taken part in a question.
+    #[inline]
+    pub(crate) fn renew_metrics_if_due(&mut self) {
+        match self.env.metrics.renewal {
+            Renewal::AtTick => return,
+            Renewal::AfterThisTurn => self.env.metrics.renewal = Renewal::AtTick,
+            Renewal::AfterEachTurn => {}
+        }
+        self.renew_metrics();
+    }
+
+    /// Publishes, and tells the node that the metrics are current. It follows a turn's requests.
+    pub(super) fn renew_metrics(&mut self) {
+        if !self.env.node_state.gauges[self.env.id.index()].client_freshness.is_current() {
+            self.worker.host().drop_old_programs();
+        }
+        self.store.estimate_ttls(self.env.ctx.now_ms, TTL_ESTIMATE_INTERVAL_MS);
+        self.publish();
+        self.env.metrics.activity = 0;
+        self.env.node_state.gauges[self.env.id.index()].client_freshness.renew();
+        self.store.renew_metrics(&self.env);
     }
 
     /// Publishes this shard's metrics to the rest of the node.
     pub(crate) fn publish(&mut self) {
-        self.record_latencies();
+        self.publish_with(None);
+    }
+
+    /// The same, while a session is `taken` from the worker.
+    fn publish_with(&mut self, mut taken: Option<&mut Session>) {
+        self.record_latencies(taken.as_deref_mut());
         *self.env.metrics.calls.known_errors.of_code(MAXCLIENTS) = self.worker.clients().rejected;
         let counts = std::mem::take(&mut self.env.cross_group_writes);
         for (sum, count) in self.env.node_state.cross_group_writes.iter().zip(counts) {
@@ -49,15 +117,13 @@ impl Shard {
         }
         let clients = self.worker.clients();
         let transactions = self.worker.transactions();
-        let consumers = self.store.consumers();
         let metrics = &self.env.metrics;
-        let sessions = |matches: fn(&Session) -> bool| {
-            self.worker.sessions().filter(|it| matches(it)).count() as u64
-        };
-        let rates = || self.worker.sessions().map(|session| session.profile().activity.per_s);
+        let all = || self.worker.sessions().chain(taken.as_deref());
+        let sessions =
+            |matches: fn(&Session) -> bool| all().filter(|it| matches(it)).count() as u64;
+        let rates = || all().map(|session| session.profile().activity.per_s);
         let denied = |reason| self.worker.access().denials.counts.get(reason).copied().unwrap_or(0);
         let (lua_bytes, lua_functions_bytes) = self.worker.host().memory_bytes();
-        let ttls = &self.ttl_estimates;
         let snapshot = Snapshot {
             // The HTTP thread's connections do not count as clients.
             sessions: sessions(|it| !it.profile().is_http),
@@ -65,19 +131,12 @@ impl Shard {
             rejected: clients.rejected,
             blocked: sessions(Session::is_delayed) + transactions.parked() as u64,
             tracking: self.worker.tracking().conns.len() as u64,
-            tracked_keys: consumers.readers.len() as u64,
-            tracked_reads: consumers.readers.read_count() as u64,
             watching: sessions(|it| !it.watching().is_empty()),
-            watched_keys: consumers.watch.key_count() as u64,
-            blocking_keys: consumers.waiters.keys().count() as u64,
-            blocking_group_keys: consumers.waiters.group_key_count() as u64,
             subscribers: self.env.node_state.subscribers.of(self.env.id) as u64,
             evicted_clients: clients.evicted,
             lost_subscribers: clients.lost_subscribers,
             lua_bytes: lua_bytes as u64,
             lua_functions_bytes: lua_functions_bytes as u64,
-            ttl_sum_ms: ttls.sum_ms,
-            hashes_with_field_ttl: ttls.hashes_with_field_ttl,
             input_bytes_per_s: rates().map(|rate| rate.input_bytes).sum(),
             output_bytes_per_s: rates().map(|rate| rate.output_bytes).sum(),
             denied_logins: denied("auth"),
@@ -85,18 +144,12 @@ impl Shard {
             denied_keys: denied("key"),
             denied_channels: denied("channel"),
             commands: metrics.calls.sum(),
-            changes: consumers.changes,
             client_bytes: self.client_memory.bytes as u64,
             input_bytes: clients.input_bytes,
             output_bytes: clients.output_bytes,
             turns: metrics.turns,
             longest_turn_us: metrics.turn_times.longest_us(),
-            waiting: consumers.transactions.locks.waiting() as u64,
             gathers: (transactions.len() - transactions.parked()) as u64,
-            replicated_effects: self.store.replication().effects,
-            unconfirmed_effects: self.store.replication().lag.entries(),
-            replication_lag_ms: self.store.replication().lag.age_ms(),
-            evicted_queues: consumers.queues.evicted(),
             queue_reads: QUEUE_READS.iter().map(|id| metrics.calls.called[*id]).sum(),
             published_to_nodes: metrics.published_to_nodes,
             transaction_restarts: metrics.transaction_restarts,
@@ -110,12 +163,19 @@ impl Shard {
             delays: metrics.command_times.delays,
             executed: metrics.command_times.latencies.executed,
             errors: metrics.calls.known_errors,
-            ..Snapshot::from_engine(self.store.engine())
+            ..Snapshot::default()
         };
+        self.store.publish_metrics(&self.env, &snapshot, self.env.ctx.now_ms);
+        let mut errors = self.env.node_state.error_counts[self.env.id.index()].lock();
+        if *errors != *metrics.calls.errors() {
+            errors.clone_from(metrics.calls.errors());
+        }
         let gauges = &self.env.node_state.gauges[self.env.id.index()];
-        gauges.publish(&snapshot, self.env.ctx.now_ms);
-        gauges.publish_commands(&metrics.calls, &metrics.command_times);
         gauges.publish_turn_times(metrics.turn_times.histogram());
-        self.env.metrics.calls.mark_published();
+        // These are the most, and an idle shard without clients cannot have changed them.
+        if clients.count > 0 || metrics.activity > 0 || !gauges.client_freshness.is_current() {
+            gauges.publish_commands(&metrics.calls, &metrics.command_times);
+            self.env.metrics.calls.mark_published();
+        }
     }
 }

@@ -1,8 +1,11 @@
 //! The keys of each database, for INFO: those of a shard, a node or the cluster.
 
+use std::sync::atomic::Ordering::Relaxed;
+
+use crossbeam_utils::CachePadded;
 use serde::{Deserialize, Serialize};
 use velodrome_engine::DATABASES_MAX;
-use velodrome_metrics::gauges::Snapshot;
+use velodrome_metrics::gauges::{Gauges, Snapshot};
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::Cluster;
 
@@ -21,7 +24,25 @@ pub(crate) struct KeyCounts {
 }
 
 impl KeyCounts {
-    pub(crate) fn of(metrics: &Snapshot) -> Self {
+    /// What these shards have published. The TTLs have run down since they were estimated.
+    pub(crate) fn published(shards: &[CachePadded<Gauges>], now_ms: u64) -> Self {
+        let mut sum = Self::default();
+        for gauges in shards {
+            let age_ms = now_ms.saturating_sub(gauges.ttls_estimated_ms.load(Relaxed));
+            for db in (0..DATABASES_MAX).filter(|db| gauges.keys.get(*db) > 0) {
+                let expires = gauges.expires.get(db);
+                let left_ms =
+                    gauges.ttl_sum_ms.get(db).saturating_sub(expires.saturating_mul(age_ms));
+                sum.keys[db] += gauges.keys.get(db);
+                sum.expires[db] += expires;
+                sum.ttl_sum_ms[db] = sum.ttl_sum_ms[db].saturating_add(left_ms);
+                sum.hashes_with_field_ttl[db] += gauges.hashes_with_field_ttl.get(db);
+            }
+        }
+        sum
+    }
+
+    fn of(metrics: &Snapshot) -> Self {
         let Snapshot { keys, expires, ttl_sum_ms, hashes_with_field_ttl, .. } = *metrics;
         Self { keys, expires, ttl_sum_ms, hashes_with_field_ttl }
     }

@@ -57,8 +57,8 @@ impl Shard {
     }
 
     /// Records the sampled requests of all connections whose replies have been sent.
-    pub(super) fn record_latencies(&mut self) {
-        for session in self.worker.sessions_mut() {
+    pub(super) fn record_latencies(&mut self, taken: Option<&mut Session>) {
+        for session in self.worker.sessions_mut().chain(taken) {
             record_ended(&mut self.env, &self.store, session);
             session.timed_mut().shrink();
         }

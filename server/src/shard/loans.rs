@@ -239,6 +239,26 @@ impl Loans {
         Ok(())
     }
 
+    /// Has another shard's store for one call that runs no command, and so needs no position. Returns
+    /// false if the store is in use.
+    pub(super) fn inspect(
+        &mut self,
+        env: &Env,
+        shard: ShardId,
+        call: impl FnOnce(&mut Store),
+    ) -> bool {
+        if let Some(store) = self.get_mut(shard) {
+            call(store);
+            return true;
+        }
+        let Ok(mut store) = self.lending.cell(shard).borrow() else { return false };
+        call(&mut store);
+        let mut woken = Woken::default();
+        self.put_back(env, store, ShardSet::default(), &mut woken);
+        self.wake(env, woken, Waker::wake);
+        true
+    }
+
     fn count_busy(&mut self, shard: ShardId) -> Obstacle {
         self.contention.tries.busy += 1;
         Obstacle::Busy(shard)

@@ -6,7 +6,9 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::limits::{BACKGROUND_STEPS_PER_TURN_MAX, TTL_ESTIMATE_INTERVAL_MS};
+use velodrome_metrics::freshness::Renewal;
+
+use crate::limits::BACKGROUND_STEPS_PER_TURN_MAX;
 use crate::session::Session;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
@@ -93,6 +95,7 @@ impl Shard {
         self.end_overdue_rounds();
         self.cancel_abandoned_searches(wire);
         self.probe_coordinators(wire);
+        self.store.make_way_for_learners(&mut self.env);
         self.resolve_due_records(wire);
         self.relocate(wire);
         self.store.forget_overdue_records(&mut self.env);
@@ -125,10 +128,8 @@ impl Shard {
         self.store.tick_replication(&mut self.env);
         self.env.mail.remote_outstanding =
             self.worker.sessions().map(|it| it.replies().len()).sum();
-        if self.env.ctx.now_ms >= self.ttl_estimates.at_ms + TTL_ESTIMATE_INTERVAL_MS {
-            self.estimate_ttls();
-        }
-        self.publish();
+        self.env.metrics.renewal = Renewal::AtTick;
+        self.renew_metrics();
         self.store.check_queues(&self.env);
     }
 

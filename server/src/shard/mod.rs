@@ -57,7 +57,6 @@ pub(crate) mod worker;
 use std::sync::Arc;
 
 use velodrome_config::Config;
-use velodrome_engine::TtlEstimates;
 use velodrome_ids::ShardId;
 use velodrome_net::ConnId;
 use velodrome_protocol::command::traits;
@@ -92,7 +91,6 @@ pub(crate) struct Shard {
     pub(crate) results: Results,
     pub(crate) parts: Parts,
     pub(crate) batch_buffers: BatchBuffers,
-    ttl_estimates: TtlEstimates,
     pub(crate) restrictions: Restrictions,
     /// The node had awaited slots at the last horizon; see `AwaitedSlots`.
     pub(crate) has_awaited_slots: bool,
@@ -121,7 +119,6 @@ impl Shard {
             results: Results::default(),
             parts: Parts::default(),
             batch_buffers: BatchBuffers::default(),
-            ttl_estimates: TtlEstimates::default(),
             restrictions: Restrictions::default(),
             has_awaited_slots: false,
             served_other_shard: false,

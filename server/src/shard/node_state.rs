@@ -10,18 +10,22 @@ use std::sync::{Arc, OnceLock};
 use crossbeam_utils::CachePadded;
 use parking_lot::{Mutex, RwLock};
 use velodrome_acl::users::LatestUsers;
+use velodrome_commands::MemcachedStats;
 use velodrome_config::Config;
 use velodrome_control::registry::{IndexRegistry, ScriptRegistry};
 use velodrome_control::status;
 use velodrome_engine::DATABASES_MAX;
 use velodrome_ids::ShardId;
-use velodrome_metrics::gauges::{Gauges, Snapshot};
+use velodrome_metrics::gauges::{Gauges, Snapshot, Totals};
+use velodrome_metrics::latency_events::LatencyEvents;
+use velodrome_metrics::slow_log::SlowLog;
 use velodrome_monitoring::health::Health;
 use velodrome_monitoring::http_clients::HttpClients;
 use velodrome_monitoring::sample::MetricsReading;
 use velodrome_monitoring::totals::REPORT_AGE_MS_MAX;
 use velodrome_process::descriptors::DescriptorReserve;
-use velodrome_protocol::command::{CommandLog, Shutdown};
+use velodrome_process::usage::Process;
+use velodrome_protocol::command::Shutdown;
 use velodrome_ring::cluster::{Cluster, NodeInfo};
 use velodrome_ring::colocation::Colocation;
 use velodrome_ring::planner::is_settled;
@@ -35,14 +39,14 @@ use crate::durability::aof::Aof;
 use crate::durability::last_backup::LastBackup;
 use crate::durability::snapshot::{SnapshotHost, Snapshots};
 use crate::limits::{
-    BACKLOG_POOL_BYTES, MAPPINGS_DEFAULT, NO_QUORUM_WAIT_MS_MAX, RETRY_WAIT_MS_MAX,
+    BACKLOG_POOL_BYTES, MAPPINGS_DEFAULT, NO_QUORUM_WAIT_MS_MAX, RETRY_WAIT_MS_MAX, TICK_MS,
 };
 use crate::log::handle::NodeLog;
 use crate::log::large_writes::Flow;
 use crate::mail::batch::Ticket;
 use crate::mail::mailbox::Mailboxes;
 use crate::mail::remote::CLIENT_BITS;
-use crate::pubsub::counts::RemoteCounts;
+use crate::pubsub::counts::{RemoteCounts, SubscriberCounts};
 use crate::sentinel::referrals::Referrals;
 use crate::sentinel::topology::Topology;
 use crate::shard::added_addresses::AddedAddresses;
@@ -56,6 +60,9 @@ use crate::transaction::waiters::AwaitedSlots;
 /// The reply of a node that has not joined its cluster yet. It ends with [`status::WAITING`].
 pub(crate) const AWAITS_CLUSTER: &str =
     "LOADING this node is still waiting for its cluster: see the server log";
+
+/// The sums of the metrics that a node's shards have published.
+pub(crate) type Sums<'a> = Totals<'a, CachePadded<Gauges>>;
 
 /// State shared by all threads of a node.
 #[derive(Default)]
@@ -133,6 +140,10 @@ pub(crate) struct NodeState {
     pub(crate) startup_memory_bytes_max: u64,
     /// Indexed by shard.
     pub(crate) gauges: Vec<CachePadded<Gauges>>,
+    /// By shard, and published with its gauges: error replies by code.
+    pub(crate) error_counts: Vec<Mutex<BTreeMap<String, u64>>>,
+    /// The same for memcached's `stats`.
+    pub(crate) memcached_counts: Vec<Mutex<MemcachedStats>>,
     /// Changes about ten times a second while a shard turns.
     pub(crate) pulses: PerShard,
     /// Open connections, incremented by the accepting shard at handover.
@@ -157,6 +168,8 @@ pub(crate) struct NodeState {
     pub(crate) monitor_bytes: PerShard,
     /// Clients with subscriptions.
     pub(crate) subscribers: PerShard,
+    /// The subscribers of all shards, for PUBSUB and INFO.
+    pub(crate) subscriptions: RwLock<SubscriberCounts>,
     pub(crate) remote_subscribers: RwLock<RemoteCounts>,
     pub(crate) referrals: Mutex<Referrals>,
     health: Mutex<Arc<Health>>,
@@ -169,7 +182,12 @@ pub(crate) struct NodeState {
     client_ids: AtomicU64,
     /// Where that count began.
     first_client_number: u64,
-    log_ids: [AtomicU64; 3],
+    /// Slow and large commands, by `CommandLog`.
+    pub(crate) command_logs: [Mutex<SlowLog>; 3],
+    /// Spikes, for LATENCY.
+    pub(crate) latency_events: Mutex<LatencyEvents>,
+    /// The last reading of the process's usage, with its time.
+    process: Mutex<Option<(u64, Arc<Process>)>>,
     /// In a cluster, the time spent executing requests, by the group of their first key.
     pub(crate) group_ns: Box<[AtomicU64]>,
     /// In a cluster, the writing transactions across groups, by database.
@@ -188,6 +206,8 @@ impl NodeState {
             log: Arc::new(NodeLog::new(shards, backlog_pool.clone(), None)),
             backlog_pool,
             gauges: (0..shards).map(|_| CachePadded::default()).collect(),
+            error_counts: (0..shards).map(|_| Mutex::default()).collect(),
+            memcached_counts: (0..shards).map(|_| Mutex::default()).collect(),
             pulses: PerShard::new(shards),
             connections: PerShard::new(shards),
             drain: Drain::new(shards),
@@ -208,6 +228,22 @@ impl NodeState {
     /// The sum of the metrics that the shards have published.
     pub(crate) fn totals(&self) -> Snapshot {
         Snapshot::sum(self.gauges.iter().map(|gauges| gauges.snapshot()))
+    }
+
+    /// Like [`NodeState::totals`], for a reader of few of them.
+    pub(crate) fn sums(&self) -> Sums<'_> {
+        Totals(&self.gauges)
+    }
+
+    /// The process's usage, at most a tick old as in Redis: reading it takes longer than any INFO.
+    pub(crate) fn process(&self, now_ms: u64) -> Arc<Process> {
+        let last = self.process.lock().clone();
+        if let Some((_, process)) = last.filter(|(at_ms, _)| now_ms < at_ms + TICK_MS) {
+            return process;
+        }
+        let process = Arc::new(Process::read());
+        *self.process.lock() = Some((now_ms, process.clone()));
+        process
     }
 
     /// Records the I/O backend and the reason for a fallback. Only the first call runs `init`.
@@ -512,16 +548,6 @@ impl NodeState {
         let files = Some((aof.clone(), snapshots.feed().clone()));
         self.log = Arc::new(NodeLog::new(self.shard_count(), self.backlog_pool.clone(), files));
         (self.aof, self.snapshots) = (Some(aof), Some(snapshots));
-    }
-
-    /// Allocates the next entry id of a command log. Ids increase across all shards.
-    pub(crate) fn next_log_id(&self, log: CommandLog) -> u64 {
-        self.log_ids[log as usize].fetch_add(1, Ordering::Relaxed)
-    }
-
-    /// The number of entries ever recorded in a command log.
-    pub(crate) fn log_ids(&self, log: CommandLog) -> u64 {
-        self.log_ids[log as usize].load(Ordering::Relaxed)
     }
 
     /// Lets the ids of a cluster's node begin at a random number, so that no other node and no earlier

@@ -58,6 +58,7 @@ impl Shard {
             if !self.has_transaction_work() || self.env.budget.slice_expired() {
                 break;
             }
+            self.env.metrics.activity += 1;
             self.run_transactions(wire);
             self.run_participants(wire);
             while let Some(part) = self.parts.granted.pop_front() {

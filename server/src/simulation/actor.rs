@@ -49,7 +49,7 @@ impl Reply {
         matches!(self, Self::Error(_))
     }
 
-    fn from_value(value: &Value<'_>) -> Self {
+    pub(super) fn from_value(value: &Value<'_>) -> Self {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         match value {
             Value::Simple(bytes) => Self::Simple(text(bytes)),

@@ -211,7 +211,8 @@ fn run_until_crash(
     rng: &mut SmallRng,
 ) -> Option<Promised> {
     let choices = [FsyncPolicy::Always, FsyncPolicy::EverySec, FsyncPolicy::No];
-    let aof = Aof::new(SHARDS, choices[rng.random_range(0..3)], Arc::new(Mailboxes::new(SHARDS)));
+    let aof =
+        Aof::new(SHARDS, choices[rng.random_range(0..3)], Arc::new(Mailboxes::new(SHARDS)), || 0);
     let mut wants_aof = mode != AofMode::Off;
     aof.set_on(wants_aof);
     let (snapshots, _, mut logs) = open_files(&aof);
@@ -384,7 +385,7 @@ fn aof_can_be_toggled_at_any_time() {
 fn later_entries_and_their_fsyncs_wait_for_a_reserved_one_until_the_node_stops() {
     for stops in [false, true] {
         let disk = SimulatedDisk::default();
-        let aof = Aof::new(SHARDS, FsyncPolicy::No, Arc::new(Mailboxes::new(SHARDS)));
+        let aof = Aof::new(SHARDS, FsyncPolicy::No, Arc::new(Mailboxes::new(SHARDS)), || 0);
         aof.set_on(true);
         let writer = Writer::new(disk.clone(), 1, 1, FILE_BYTES_MAX);
         let thread = AofThreads::new(aof.clone(), writer, || 0);

@@ -40,6 +40,7 @@ struct State {
     operations: u64,
     fault: Option<(u64, Fault)>,
     is_down: bool,
+    is_full: bool,
 }
 
 #[derive(Clone, Default)]
@@ -112,6 +113,11 @@ impl SimulatedDisk {
         state.fault = Some((state.operations + after, fault));
     }
 
+    /// Sets whether all writes fail with ENOSPC.
+    pub(super) fn set_full(&self, is_full: bool) {
+        self.0.lock().is_full = is_full;
+    }
+
     /// Whether the machine has crashed.
     pub(super) fn is_down(&self) -> bool {
         self.0.lock().is_down
@@ -139,7 +145,12 @@ impl SimulatedDisk {
 
     /// Returns the disk after the process was killed now: the page cache survives.
     pub(super) fn killed(&self) -> Self {
-        Self(Arc::new(Mutex::new(State { is_down: false, fault: None, ..self.0.lock().clone() })))
+        Self(Arc::new(Mutex::new(State {
+            is_down: false,
+            is_full: false,
+            fault: None,
+            ..self.0.lock().clone()
+        })))
     }
 
     /// Flips a random bit in a random file.
@@ -242,6 +253,9 @@ impl Disk for SimulatedDisk {
 
     fn write(&self, file: &usize, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let written = self.operate(|state| {
+            if state.is_full {
+                return Err(Errno::NOSPC.into());
+            }
             state.files[*file].write(offset as usize, bytes);
             Ok(())
         });

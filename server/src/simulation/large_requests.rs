@@ -7,7 +7,9 @@ use velodrome_protocol::resp::encode_command;
 
 use super::harness::ShardHarness;
 use super::node::SimConfig;
-use crate::limits::{ADMITTED_MS_MAX, COPIED_ARGUMENTS_MAX, STUCK_MS_MIN, TURN_SLICE_NS_MAX};
+use crate::limits::{
+    ADMITTED_MS_MAX, COPIED_ARGUMENTS_MAX, STUCK_MS_MIN, STUCK_TICKS_MIN, TURN_SLICE_NS_MAX,
+};
 use crate::transaction::arguments::Arguments;
 use crate::transaction::job::Work;
 
@@ -124,6 +126,19 @@ fn partial_request_of_a_closed_client_is_accounted_and_freed_incrementally() {
         assert_eq!(harness.shard().client_memory.bytes, 0);
         assert_eq!(harness.shard().store.engine().stats().large_bytes, 0);
     }
+}
+
+#[test]
+fn a_long_turn_of_the_shard_does_not_count_against_a_reader() {
+    let mut harness = harness(1 << 20);
+    let conn = harness.open(0);
+    harness.replies(conn).resize(VALUE_LEN, b'v');
+    let closed = (0..=STUCK_TICKS_MIN).position(|_| {
+        harness.tick();
+        harness.advance_time(3 * STUCK_MS_MIN);
+        harness.reap(&[conn]) == 1
+    });
+    assert_eq!(closed, Some(STUCK_TICKS_MIN.into()));
 }
 
 #[test]

@@ -140,7 +140,7 @@ impl Shards {
         node_state.machine_memory_bytes = ADDRESS_SPACE_BYTES;
         let mailboxes = Arc::new(Mailboxes::with_capacity(count, sim_config.inbox_lines));
         if sim_config.has_aof || sim_config.has_snapshots {
-            let aof = Aof::new(count, FsyncPolicy::Always, mailboxes.clone());
+            let aof = Aof::new(count, FsyncPolicy::Always, mailboxes.clone(), || 0);
             node_state.attach_files(aof, mailboxes.clone());
         }
         let node_state = Arc::new(node_state);

@@ -7,6 +7,7 @@ use velodrome_ids::{ShardId, Slot};
 use velodrome_storage::disk::DataDir;
 use velodrome_storage::writer::Writer;
 
+use crate::limits::REPLAY_CHUNKS_WAITING_MAX;
 use crate::node::replay::{NodeUsage, Reader, Replay};
 use crate::shard::consumers::{Consumers, Engine};
 use crate::shard::node_state::{Loading, NodeState};
@@ -36,9 +37,10 @@ fn replay(changes: &[Change<'_>], policy: Policy, max_items: Option<u64>) -> ([E
     }
     let mut node = NodeState::new(2, NOW_MS);
     (node.memory_bytes_max, node.machine_memory_bytes) = (MEMORY_BYTES.into(), 1 << 30);
-    let (reader, inputs) = Reader::new(2, NodeUsage::new(&node, max_items));
+    let (reader, inputs) =
+        Reader::new(2, NodeUsage::new(&node, max_items), REPLAY_CHUNKS_WAITING_MAX);
     let reading = std::thread::spawn(move || {
-        reader.read(&data_dir, false, &Loading::default(), &mut || false)
+        reader.read((&data_dir, data_dir.path()), false, &Loading::default(), &mut || false)
     });
     let mut env = TestClient::new().shard.env;
     env.config.max_items = max_items;

@@ -389,10 +389,9 @@ fn errors_are_counted_wherever_they_arise() {
             0,
             "per-shard operations do not count as calls"
         );
-        let mut errors = String::new();
-        node.shards().for_each(|shard| shard.env.metrics.calls.write_errors(&mut errors));
-        let count = errors.split(' ').filter_map(|word| word.parse::<u64>().ok()).sum::<u64>();
-        assert_eq!(count, 6, "{errors}");
+        let errors: Vec<_> =
+            node.shards().map(|it| it.env.metrics.calls.errors().clone()).collect();
+        assert_eq!(errors.iter().flat_map(|it| it.values()).sum::<u64>(), 6, "{errors:?}");
     }
 }
 

@@ -6,9 +6,14 @@
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
+use std::mem::MaybeUninit;
 use std::os::fd::OwnedFd;
+use std::pin::Pin;
+use std::task::{self, Context, Poll};
 
-use velodrome_net::{ConnId, Event, Waker};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use velodrome_control::platform::Socket;
+use velodrome_net::{Chunk, CloseReason, ConnId, Event, Waker};
 
 use crate::session::wire::Wire;
 use crate::simulation::node::START_MS;
@@ -35,6 +40,11 @@ struct Connection {
 #[derive(Debug, Default)]
 pub(super) struct SimulatedWire {
     connections: BTreeMap<ConnId, Connection>,
+    /// The connections to other nodes that a control thread has opened. `None` once the peer has closed one.
+    links: BTreeMap<ConnId, Option<Box<dyn Socket>>>,
+    /// The connections that clients have given up.
+    abandoned: Vec<ConnId>,
+    generation: u32,
     /// Events for the next turn.
     pub(super) events: VecDeque<Event>,
     /// When each timer is due, and its token.
@@ -66,6 +76,13 @@ impl SimulatedWire {
         }
     }
 
+    /// Sets both clocks, and fires the timers that are due.
+    pub(super) fn set_clocks(&mut self, now_ns: u64, wall_ms: u64) {
+        self.now_ns.set(now_ns);
+        self.wall_offset_ms = wall_ms as i64 - (START_MS + now_ns / 1_000_000) as i64;
+        self.fire_due_timers(now_ns);
+    }
+
     /// Fires the timers that are due at `now_ns`.
     pub(super) fn fire_due_timers(&mut self, now_ns: u64) {
         let due = self.timers.extract_if(.., |(due_ns, _)| *due_ns <= now_ns);
@@ -85,6 +102,89 @@ impl SimulatedWire {
         };
         let before = self.connections.insert(conn, fresh);
         assert!(before.is_none(), "the connection id is unused");
+    }
+
+    /// Opens a connection under the lowest free index.
+    pub(super) fn open_next(&mut self) -> ConnId {
+        let used: Vec<_> = self
+            .connections
+            .keys()
+            .chain(self.unreported_closures())
+            .map(|conn| conn.index())
+            .collect();
+        let index = (0..).find(|index| !used.contains(index)).expect("some are free");
+        self.generation += 1;
+        let conn = ConnId::new(self.generation, index as u32);
+        self.open(conn);
+        conn
+    }
+
+    /// The connections whose end the shard has yet to learn of.
+    fn unreported_closures(&self) -> impl Iterator<Item = &ConnId> {
+        self.events.iter().filter_map(|event| match event {
+            Event::Closed { conn } => Some(conn),
+            _ => None,
+        })
+    }
+
+    /// Closes a client's end. What the shard still sends is lost.
+    pub(super) fn abandon(&mut self, conn: ConnId) {
+        self.events.push_back(Event::PeerClosed { conn, reason: CloseReason::End });
+        self.abandoned.push(conn);
+    }
+
+    /// Turns what has arrived over the links into events.
+    pub(super) fn receive_from_links(&mut self) {
+        let mut context = Context::from_waker(task::Waker::noop());
+        let mut buffer = [MaybeUninit::uninit(); 16 << 10];
+        for (&conn, link) in &mut self.links {
+            let Connection { state, paused, .. } = self.connections[&conn];
+            while let Some(socket) = link.as_mut().filter(|_| state == SocketState::Open && !paused)
+            {
+                let mut received = ReadBuf::uninit(&mut buffer);
+                if Pin::new(socket).poll_read(&mut context, &mut received).is_pending() {
+                    break;
+                }
+                self.events.push_back(match received.filled() {
+                    [] => {
+                        *link = None;
+                        Event::PeerClosed { conn, reason: CloseReason::End }
+                    }
+                    bytes => Event::Received { conn, bytes: Chunk::copied(bytes) },
+                });
+            }
+        }
+    }
+
+    /// Sends the output of the links, and reports those that have closed. So it does for abandoned clients.
+    pub(super) fn send_to_links(&mut self) {
+        let mut context = Context::from_waker(task::Waker::noop());
+        let mut links = std::mem::take(&mut self.links);
+        links.retain(|&conn, link| {
+            let bytes = self.take(conn, usize::MAX);
+            if let Some(socket) = link {
+                // A broken connection ends the input too.
+                let written = Pin::new(socket).poll_write(&mut context, &bytes);
+                assert!(matches!(written, Poll::Ready(_)), "the network takes any amount");
+            }
+            !self.report_if_closed(conn)
+        });
+        self.links = links;
+        for conn in std::mem::take(&mut self.abandoned) {
+            self.take(conn, usize::MAX);
+            if !self.report_if_closed(conn) {
+                self.abandoned.push(conn);
+            }
+        }
+    }
+
+    /// Removes a connection that has closed, and tells the shard. Returns whether it had closed.
+    pub(super) fn report_if_closed(&mut self, conn: ConnId) -> bool {
+        let is_closed = self.reap(conn);
+        if is_closed {
+            self.events.push_back(Event::Closed { conn });
+        }
+        is_closed
     }
 
     /// Whether the shard reads from this peer.
@@ -158,6 +258,16 @@ impl Wire for SimulatedWire {
         unreachable!("simulated clients have no sockets")
     }
 
+    fn adopt_link(
+        &mut self,
+        socket: Box<dyn Socket>,
+        _: Option<rustls::Connection>,
+    ) -> io::Result<ConnId> {
+        let conn = self.open_next();
+        self.links.insert(conn, Some(socket));
+        Ok(conn)
+    }
+
     fn peer_certificate(&self, _: ConnId) -> Option<&[u8]> {
         None
     }
@@ -165,7 +275,7 @@ impl Wire for SimulatedWire {
     fn stop_listening(&mut self) {}
 
     fn connections(&self) -> usize {
-        self.connections.len()
+        self.connections.len() + self.unreported_closures().count()
     }
 
     fn set_timer(&mut self, in_ms: u64, token: u64) {

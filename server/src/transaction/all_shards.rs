@@ -3,6 +3,7 @@
 use velodrome_acl::audit::is_audited;
 use velodrome_commands::{self as commands, Failure};
 use velodrome_config::Consistency;
+use velodrome_ids::ShardId;
 use velodrome_protocol::command::{
     ClientCommand, Command, ConfigCommand, Keys, Route, Topic, Tracking, flags,
 };
@@ -19,7 +20,7 @@ use crate::transaction::attempt::Attempt;
 use crate::transaction::combine::{combine_for, needs_shard};
 use crate::transaction::exchange::{Action, LocalCommand};
 use crate::transaction::job::{
-    cluster_wide_count, concerns_keys, is_cluster_wide, is_irrevocable, locks_of,
+    cluster_wide_count, concerns_keys, is_cluster_wide, is_irrevocable, is_question, locks_of,
     needs_all_primaries, runs_on_any_node, scope_of, uses_other_slots,
 };
 use crate::transaction::plan::Isolation;
@@ -113,6 +114,15 @@ pub(super) async fn run(
             if cluster_wide_count(&call.command, caller, routes) > 0 =>
         {
             Box::pin(configure_cluster(attempt, call, *pairs, reply)).await?;
+        }
+        Command::Info { .. }
+        | Command::Slowlog(..)
+        | Command::Latency(_)
+        | Command::Memory(_)
+        | Command::Memcached(_)
+            if is_question(&call.command) =>
+        {
+            Box::pin(ask(attempt, call, reply)).await?;
         }
         _ if is_local => {
             let args = ArgumentBuffer::of(call.args);
@@ -233,15 +243,41 @@ async fn compose(attempt: &mut Attempt, call: &Call<'_>, parts: Vec<Vec<u8>>, re
     combine_for(attempt.user(), &call.command, &parts, &mut reply.encoder(proto));
 }
 
-/// Runs a command on every shard in its scope, and merges the replies.
-async fn gather(attempt: &mut Attempt, call: &Call<'_>, reply: &mut Reply) -> Result<(), Failure> {
+/// Answers a question about the node, after the shards whose metrics are outdated have published them.
+/// Those of other nodes are all asked, if they are in its scope.
+async fn ask(attempt: &mut Attempt, call: &Call<'_>, reply: &mut Reply) -> Result<(), Failure> {
+    let caller = caller_for_parts(attempt, call)?;
+    let args = ArgumentBuffer::of(call.args);
+    let is_in_transaction = call.source != Source::Client;
+    let outdated =
+        attempt.run_locally(LocalCommand::RefreshMetrics { args, is_in_transaction }).await;
+    let view = attempt.rounds.view();
+    let mut shards = view.shards_within(scope_of(&call.command, call.source, &caller));
+    shards.retain(|shard| !view.routes.is_local(*shard));
+    shards.extend(Encoded(&outdated).elements().map(|it| ShardId::new(it.integer() as u16)));
+    attempt.add_to_shards(&shards, caller, call.args.iter());
+    let args = ArgumentBuffer::of(call.args);
+    let parts = attempt.collect_replies().await;
+    let answer = LocalCommand::Answer { args, parts, proto: attempt.proto() };
+    reply.extend(&attempt.run_locally(answer).await, None);
+    Ok(())
+}
+
+/// The client as the shards see it that run their parts of its command.
+#[inline(always)]
+fn caller_for_parts(attempt: &Attempt, call: &Call<'_>) -> Result<Caller, Failure> {
     let is_memcached = matches!(attempt.proto(), Proto::Memcached(_));
     if matches!(call.command, Command::Memcached(_)) && !is_memcached {
         return Err(commands::ONLY_MEMCACHED.into());
     }
     // The parts are numbers and errors, which are easier to merge in RESP.
     let proto = if is_memcached { Proto::Resp2 } else { attempt.proto() };
-    let caller = Caller { proto, ..attempt.origin.caller };
+    Ok(Caller { proto, ..attempt.origin.caller })
+}
+
+/// Runs a command on every shard in its scope, and merges the replies.
+async fn gather(attempt: &mut Attempt, call: &Call<'_>, reply: &mut Reply) -> Result<(), Failure> {
+    let caller = caller_for_parts(attempt, call)?;
     let scope = scope_of(&call.command, call.source, &caller);
     let locks = locks_of(call.spec, &call.command, attempt.slots());
     let mut shards = match attempt.rounds.isolation() {
@@ -253,17 +289,13 @@ async fn gather(attempt: &mut Attempt, call: &Call<'_>, reply: &mut Reply) -> Re
     if matches!(call.command, Command::Client(ClientCommand::List(_) | ClientCommand::Kill(_))) {
         shards.retain(|it| *it == attempt.rounds.view().shard || attempt.host.has_clients(*it));
     }
-    if matches!(call.command, Command::Info { .. }) {
-        shards.retain(|shard| attempt.rounds.view().reaches(*shard));
-    }
     attempt.rounds.require(&locks);
     if call.spec.flags.contains(flags::WRITE) {
         attempt.rounds.mark_written();
     }
-    let routes = attempt.rounds.view().routes.clone();
     let isolation = attempt.rounds.isolation();
     let is_checked = (call.source == Source::Client || matches!(isolation, Isolation::Cluster(_)))
-        && needs_all_primaries(&call.command, scope, &routes);
+        && needs_all_primaries(&call.command, scope, &attempt.rounds.view().routes);
     let parts = if is_checked {
         // The node's level alone would let a quorum confirm a check, which changes nothing.
         let level = flushes_all_replicas(attempt, call).then_some(Consistency::All);

@@ -2,35 +2,28 @@
 
 use velodrome_acl::user::User;
 use velodrome_commands::{combine_big, combine_hot, combine_tree};
-use velodrome_metrics::{hot_keys, hot_transactions, latency_report, merge};
+use velodrome_metrics::{hot_keys, hot_transactions};
 use velodrome_protocol::command::{
     AclCommand, ClientCommand, ClusterCommand, Command, ConfigCommand, ExportCommand,
     FunctionCommand, HotKeysCommand, LatencyCommand, MemoryCommand, PubSubCommand, ScriptCommand,
-    SlowlogCommand,
 };
-use velodrome_protocol::resp::{Encoded, Encoder, Proto};
-use velodrome_transactions::Reply;
+use velodrome_protocol::resp::{Encoded, Encoder};
 
 use crate::pubsub;
 use crate::pubsub::events::database_of_channel;
 use crate::session::description::without_key_names;
 
 /// Whether the reply to a command needs the state of the coordinator's shard, so that [`combine`]
-/// cannot write it. Most of these read the metrics that every shard has just published.
+/// cannot write it.
 pub(super) fn needs_shard(command: &Command<'_>) -> bool {
-    use MemoryCommand::{Doctor, MallocStats, Stats};
     matches!(
         command,
-        Command::Info { .. }
-            | Command::Acl(AclCommand::Log { .. })
-            | Command::Latency(LatencyCommand::Histogram { .. })
-            | Command::Memory(Stats | Doctor | MallocStats)
-            | Command::Cluster(ClusterCommand::Stats)
+        Command::Acl(AclCommand::Log { .. }) | Command::Cluster(ClusterCommand::Stats)
     )
 }
 
 /// Like [`combine`], without the key names of databases that a restricted `user` may not use.
-pub(super) fn combine_for(
+pub(crate) fn combine_for(
     user: Option<&User>,
     command: &Command<'_>,
     parts: &[Encoded<'_>],
@@ -70,7 +63,6 @@ pub(crate) fn combine(command: &Command<'_>, parts: &[Encoded<'_>], out: &mut En
         | Command::Client(
             ClientCommand::Kill(_) | ClientCommand::Unblock { .. } | ClientCommand::Throttle { .. },
         )
-        | Command::Slowlog(_, SlowlogCommand::Len)
         | Command::Latency(LatencyCommand::Reset { .. }) => out.integer(integers().sum()),
         Command::FlushDb
         | Command::FlushAll
@@ -78,7 +70,6 @@ pub(crate) fn combine(command: &Command<'_>, parts: &[Encoded<'_>], out: &mut En
         | Command::Watch { .. }
         | Command::Client(ClientCommand::Pause { .. } | ClientCommand::Unpause)
         | Command::Config(ConfigCommand::Set { .. } | ConfigCommand::ResetStat)
-        | Command::Slowlog(_, SlowlogCommand::Reset)
         | Command::Acl(AclCommand::ResetLog)
         | Command::Memory(MemoryCommand::Purge) => out.ok(),
         Command::Keys { .. }
@@ -125,19 +116,6 @@ pub(crate) fn combine(command: &Command<'_>, parts: &[Encoded<'_>], out: &mut En
             let longest = parts.iter().max_by_key(|part| part.0.len());
             out.encoded(longest.expect("every shard answers").0);
         }
-        Command::Slowlog(_, SlowlogCommand::Get { count }) => {
-            merge::newest(parts, count.map_or(usize::MAX, |count| count as usize), out);
-        }
-        Command::Latency(LatencyCommand::Latest) => merge::latest(parts, out),
-        Command::Latency(LatencyCommand::History { .. }) => merge::earliest(parts, out),
-        Command::Latency(LatencyCommand::Graph { event }) => {
-            let history = Reply::of(Proto::Resp2, |out| merge::earliest(parts, out));
-            latency_report::graph(&String::from_utf8_lossy(event), Encoded(&history.bytes), out);
-        }
-        Command::Latency(LatencyCommand::Doctor) => {
-            let latest = Reply::of(Proto::Resp2, |out| merge::latest(parts, out));
-            latency_report::doctor(Encoded(&latest.bytes), out);
-        }
         Command::PubSub(PubSubCommand::NumSub { .. }) => pubsub::sum_subscribers(parts, out),
         Command::PubSub(PubSubCommand::NumPat) => {
             out.integer(pubsub::distinct_names(parts).len() as i64);
@@ -159,7 +137,8 @@ pub(crate) fn combine(command: &Command<'_>, parts: &[Encoded<'_>], out: &mut En
 
 #[cfg(test)]
 mod tests {
-    use velodrome_protocol::resp::ArgumentBuffer;
+    use velodrome_protocol::resp::{ArgumentBuffer, Proto};
+    use velodrome_transactions::Reply;
 
     use super::*;
 
@@ -192,9 +171,6 @@ mod tests {
         let requests = [
             "DBSIZE",
             "KEYS *",
-            "SLOWLOG GET 9",
-            "LATENCY HISTORY command",
-            "LATENCY LATEST",
             "CLIENT LIST",
             "WAIT 1 0",
             "RANDOMKEY",

@@ -91,6 +91,11 @@ pub(crate) enum LocalCommand {
     ConfigureCluster { args: ArgumentBuffer, scope: Scope },
     /// A change of the search indexes, which another thread makes and answers.
     ChangeIndexes(IndexEdit),
+    /// Brings the metrics that a question needs up to date. The reply lists the shards of this node that
+    /// must be asked for theirs.
+    RefreshMetrics { args: ArgumentBuffer, is_in_transaction: bool },
+    /// Answers that question, given the replies of the shards that were asked.
+    Answer { args: ArgumentBuffer, parts: Vec<Vec<u8>>, proto: Proto },
     /// One whose reply is composed of all shards' parts.
     Compose { args: ArgumentBuffer, parts: Vec<Vec<u8>>, proto: Proto },
 }

@@ -9,8 +9,8 @@ use velodrome_config::cluster_wide;
 use velodrome_engine::{DATABASES_MAX, DatabaseSet, SLOT_COUNT};
 use velodrome_ids::{ShardId, Slot};
 use velodrome_protocol::command::{
-    ClientCommand, Command, ConfigCommand, ExportCommand, FunctionCommand, Keys, MemcachedCommand,
-    Route, ScriptCommand, SearchCommand, Spec, flags, traits,
+    ClientCommand, Command, ConfigCommand, ExportCommand, FunctionCommand, Keys, LatencyCommand,
+    MemcachedCommand, MemoryCommand, Route, ScriptCommand, SearchCommand, Spec, flags, traits,
 };
 use velodrome_protocol::resp::Args;
 use velodrome_ring::Databases;
@@ -487,8 +487,23 @@ pub(crate) fn concerns_keys(command: &Command<'_>) -> bool {
     )
 }
 
+/// Whether a command is answered from what the shards have published (`admin/questions.rs`).
+pub(crate) fn is_question(command: &Command<'_>) -> bool {
+    match command {
+        Command::Info { .. } | Command::Slowlog(..) => true,
+        Command::Latency(it) => {
+            !matches!(it, LatencyCommand::Reset { .. } | LatencyCommand::Commands)
+        }
+        Command::Memory(it) => {
+            matches!(it, MemoryCommand::Stats | MemoryCommand::Doctor | MemoryCommand::MallocStats)
+        }
+        Command::Memcached(MemcachedCommand::Stats { group }) => *group != b"reset",
+        _ => false,
+    }
+}
+
 /// The part of the cluster that a command on all shards covers.
-pub(super) fn scope_of(command: &Command<'_>, source: Source, caller: &Caller) -> Scope {
+pub(crate) fn scope_of(command: &Command<'_>, source: Source, caller: &Caller) -> Scope {
     let seen = caller.scope;
     match command {
         Command::Cluster(_)

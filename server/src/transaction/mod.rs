@@ -46,7 +46,7 @@ mod attempt;
 mod bulk;
 pub(crate) mod busy;
 pub(crate) mod clients;
-mod combine;
+pub(crate) mod combine;
 pub(crate) mod coordinator;
 pub(crate) mod exchange;
 pub(crate) mod job;

@@ -167,6 +167,7 @@ fn transactions_survive_atomically(topology: Topology) {
             *count = writer.join().expect("the writer exits on disconnect");
         }
     }
+    assert!(counts.iter().any(|count| *count > 0), "no write has succeeded");
 }
 
 /// The early steps of a command must not wait for the later ones to become durable.

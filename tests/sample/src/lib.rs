@@ -12,10 +12,26 @@ const PARTS: usize = 4;
 /// If `CI_SEED` is invalid.
 pub fn sample<T>(cases: impl IntoIterator<Item = T>) -> Vec<T> {
     let cases = cases.into_iter().collect();
+    match seed() {
+        Some(seed) => part(cases, seed),
+        None => cases,
+    }
+}
+
+/// One in `stride` of very many cases, even with `CI_SEED=all`.
+///
+/// # Panics
+/// If `CI_SEED` is invalid.
+pub fn every_nth<T>(cases: Vec<T>, stride: usize) -> impl Iterator<Item = T> {
+    cases.into_iter().skip(seed().unwrap_or(0) % stride).step_by(stride)
+}
+
+/// `None` for `all`.
+fn seed() -> Option<usize> {
     match std::env::var("CI_SEED").as_deref() {
-        Ok("all") => cases,
-        Ok(seed) => part(cases, seed.parse().expect("CI_SEED is a number or `all`")),
-        Err(_) => part(cases, 0),
+        Ok("all") => None,
+        Ok(seed) => Some(seed.parse().expect("CI_SEED is a number or `all`")),
+        Err(_) => Some(0),
     }
 }
 

@@ -20,7 +20,7 @@ use super::{Config, file, memcached_flags, ports, rules, sections, settings};
 
 /// Set when a node re-executes itself to join a cluster: the peers to use, overriding its settings.
 pub const INVITATION_VAR: &str = "VELODROME_INVITATION";
-/// Set when a node without `--node-id` re-executes itself because another has its name: the next one.
+/// Set when a member re-executes itself: its name, which is new if another node has the former one.
 pub const RENAMED_VAR: &str = "VELODROME_RENAMED";
 
 /// The environment variable that names the configuration file.

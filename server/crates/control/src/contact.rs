@@ -13,15 +13,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::Membership;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 use velodrome_ids::ShardId;
-use velodrome_process::clock::boot_ns;
 
 use super::local::{LocalNode, RaftContext};
 use super::message::{Request, Response};
-use super::state_machine::RaftNode;
+use super::raft::types::RaftNode;
 use crate::event::ControlEvent;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -33,7 +31,7 @@ const CATCH_UP_TIME: Duration = Duration::from_millis(250);
 pub(crate) async fn confirm(local: Arc<LocalNode>, context: RaftContext) {
     loop {
         context.machine.wait_until(|it| it.requires_contact(local.node())).await;
-        let (next, at_ns) = (Instant::now() + INTERVAL, boot_ns());
+        let (next, at_ns) = (Instant::now() + INTERVAL, local.platform.boot_ns());
         if knows_all_commits(&local, &context).await
             && let latest = context.machine.latest()
             && latest.is_live(context.member)
@@ -48,10 +46,10 @@ pub(crate) async fn confirm(local: Arc<LocalNode>, context: RaftContext) {
 
 /// Whether this node's Raft log has every entry that was committed before the call.
 async fn knows_all_commits(local: &Arc<LocalNode>, context: &RaftContext) -> bool {
-    let membership = context.raft.metrics().borrow().membership_config.membership().clone();
+    let membership = context.raft.membership();
     let mut calls = JoinSet::new();
-    for id in membership.voter_ids().filter(|id| *id != context.raft_id) {
-        let Some(RaftNode { node, address }) = membership.get_node(&id) else { continue };
+    for id in membership.voters().into_iter().filter(|id| *id != context.raft_id) {
+        let Some(RaftNode { node, address }) = membership.nodes.get(&id) else { continue };
         let (peer, raft_log) = (local.peer(*node, address), context.raft_log.clone());
         let request = Request::State { requester: context.member };
         calls.spawn(async move {
@@ -65,36 +63,9 @@ async fn knows_all_commits(local: &Arc<LocalNode>, context: &RaftContext) -> boo
         });
     }
     let mut reached = BTreeSet::from([context.raft_id]);
-    while others_have_majority(&membership, &reached) {
+    while membership.has_majority_without(&reached) {
         let Some(ended) = calls.join_next().await else { return false };
         reached.extend(ended.ok().flatten());
     }
     true
-}
-
-/// Whether the voters that were not reached could commit an entry. Of a joint consensus, they may
-/// know that only one configuration is left.
-fn others_have_majority(membership: &Membership<u64, RaftNode>, reached: &BTreeSet<u64>) -> bool {
-    let has_majority =
-        |voters: &BTreeSet<u64>| voters.difference(reached).count() > voters.len() / 2;
-    let configurations = membership.get_joint_config();
-    configurations.is_empty() || configurations.iter().any(has_majority)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_majority_in_any_configuration_could_take_over() {
-        let ids = |ids: &[u64]| ids.iter().copied().collect::<BTreeSet<u64>>();
-        let could = |voters: &[&[u64]], reached: &[u64]| {
-            let configs = voters.iter().map(|voters| ids(voters)).collect();
-            others_have_majority(&Membership::new(configs, None), &ids(reached))
-        };
-        assert!(could(&[&[1, 2, 3]], &[1, 4]));
-        assert!(!could(&[&[1, 2, 3]], &[1, 2]));
-        assert!(!could(&[&[1]], &[1]));
-        assert!(could(&[&[1, 2, 3], &[3, 4, 5]], &[1, 2, 3]));
-    }
 }

@@ -1,6 +1,5 @@
 //! Messages between the control thread and the shards.
 
-use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use tokio::sync::mpsc;
@@ -13,6 +12,8 @@ use velodrome_ring::indexes::IndexEdit;
 use velodrome_ring::programs::ProgramEdit;
 use velodrome_ring::replication::{Member, Proposal};
 use velodrome_ring::settings::Values;
+
+use crate::platform::Socket;
 
 /// An event that the control thread sends to a shard.
 #[derive(Debug)]
@@ -31,7 +32,7 @@ pub enum ControlEvent {
         /// The connection's number.
         link: u16,
         /// The connection.
-        socket: OwnedFd,
+        socket: Box<dyn Socket>,
         /// Its TLS session, if any.
         session: Option<Box<rustls::Connection>>,
     },

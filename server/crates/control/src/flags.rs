@@ -134,12 +134,6 @@ fn complete_since(
     since.unwrap_or(member.incarnation)
 }
 
-/// An id that changes when this machine reboots.
-pub(crate) fn boot_id() -> Option<String> {
-    let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
-    Some(text.trim().to_owned()).filter(|it| !it.is_empty())
-}
-
 #[cfg(test)]
 mod tests {
     use velodrome_ring::NodeId;

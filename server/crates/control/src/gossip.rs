@@ -13,10 +13,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use foca::{AccumulatingRuntime, Foca, Identity, OwnedNotification, PostcardCodec, Timer};
-use getrandom::SysRng;
-use getrandom::rand_core::UnwrapErr;
+use rand::SeedableRng;
+use rand::rngs::SmallRng;
 use serde::{Deserialize, Serialize};
-use tokio::net::UdpSocket;
 use tokio::time::{Instant, MissedTickBehavior, sleep_until};
 use velodrome_config::rules::HEALTH_REPLY_MS_MAX;
 use velodrome_ring::NodeId;
@@ -24,6 +23,7 @@ use velodrome_ring::cluster::Cluster;
 use velodrome_ring::replication::Member;
 
 use super::local::{LocalNode, RaftContext, lock};
+use super::platform::Datagrams;
 use super::probes::{self, Datagram, Now};
 
 const MAC_BYTES: usize = 16;
@@ -68,15 +68,16 @@ impl Identity for GossipId {
 
 struct Gossip {
     local: Arc<LocalNode>,
+    socket: Arc<dyn Datagrams>,
     cluster: u128,
-    foca: Foca<GossipId, PostcardCodec, UnwrapErr<SysRng>, foca::NoCustomBroadcast>,
+    foca: Foca<GossipId, PostcardCodec, SmallRng, foca::NoCustomBroadcast>,
     runtime: AccumulatingRuntime<GossipId>,
     timers: BinaryHeap<Reverse<(Instant, Timer<GossipId>)>>,
     members: Vec<Member>,
 }
 
 /// Runs gossip for as long as this node is a cluster member.
-pub(crate) async fn run(local: Arc<LocalNode>, context: RaftContext, socket: Arc<UdpSocket>) {
+pub(crate) async fn run(local: Arc<LocalNode>, context: RaftContext, socket: Arc<dyn Datagrams>) {
     let config = foca::Config {
         probe_period: local.config.probe_interval,
         probe_rtt: PROBE_TIMEOUT,
@@ -87,9 +88,11 @@ pub(crate) async fn run(local: Arc<LocalNode>, context: RaftContext, socket: Arc
         periodic_announce: None,
         ..foca::Config::new_lan(NonZeroU32::new(32).expect("it is not zero"))
     };
-    let foca = Foca::new(context.member.into(), config, UnwrapErr(SysRng), PostcardCodec);
+    let random = SmallRng::seed_from_u64(local.platform.random());
+    let foca = Foca::new(context.member.into(), config, random, PostcardCodec);
     let mut gossip = Gossip {
         local,
+        socket: socket.clone(),
         cluster: context.cluster,
         foca,
         runtime: AccumulatingRuntime::new(),
@@ -107,13 +110,13 @@ pub(crate) async fn run(local: Arc<LocalNode>, context: RaftContext, socket: Arc
             () = sleep_until(wake.unwrap_or_else(Instant::now)), if wake.is_some() => {
                 gossip.fire_timers();
             }
-            Ok((len, from)) = socket.recv_from(&mut datagram) => {
-                gossip.receive(&datagram[..len], from, &socket);
+            Ok((len, from)) = socket.receive(&mut datagram) => {
+                gossip.receive(&datagram[..len], from);
             }
-            _ = probe_rounds.tick() => gossip.probe(&socket),
+            _ = probe_rounds.tick() => gossip.probe(),
             Ok(()) = changes.changed() => gossip.sync_members(&context.machine.cluster()),
         }
-        gossip.drain_runtime(&socket);
+        gossip.drain_runtime();
     }
 }
 
@@ -147,7 +150,7 @@ impl Gossip {
 
     /// Authenticates a gossip datagram, records its sender's address, and passes it to the SWIM
     /// implementation (`foca`).
-    fn receive(&mut self, datagram: &[u8], from: SocketAddr, socket: &UdpSocket) {
+    fn receive(&mut self, datagram: &[u8], from: SocketAddr) {
         let Some((mac, signed)) = datagram.split_at_checked(MAC_BYTES) else { return };
         let Some((sender, message)) = signed.split_first_chunk::<8>() else { return };
         if !self.local.keys(&[]).verify(&[&self.cluster.to_le_bytes(), signed], mac) {
@@ -161,30 +164,34 @@ impl Gossip {
         match message.strip_prefix(&probes::MARK).map(postcard::from_bytes::<Datagram>) {
             None => log_error(self.foca.handle_data(message, &mut self.runtime)),
             Some(Ok(datagram)) => {
-                let answer = lock(&self.local.probes).receive(sender, datagram, Now::read());
-                answer.into_iter().for_each(|answer| self.send_probe(socket, sender, answer));
+                let answer = lock(&self.local.probes).receive(
+                    sender,
+                    datagram,
+                    Now::read(&*self.local.platform),
+                );
+                answer.into_iter().for_each(|answer| self.send_probe(sender, answer));
             }
             Some(Err(error)) => tracing::debug!(%from, %error, "dropped a malformed probe"),
         }
     }
 
     /// Sends the next round of probes.
-    fn probe(&self, socket: &UdpSocket) {
+    fn probe(&self) {
         let others = self.members.iter().filter(|member| member.node != self.local.node());
         let peers: Vec<Member> = others.copied().collect();
-        let round = lock(&self.local.probes).next_round(&peers, Now::read());
-        round.into_iter().for_each(|(node, probe)| self.send_probe(socket, node, probe));
+        let round = lock(&self.local.probes).next_round(&peers, Now::read(&*self.local.platform));
+        round.into_iter().for_each(|(node, probe)| self.send_probe(node, probe));
     }
 
-    fn send_probe(&self, socket: &UdpSocket, to: NodeId, datagram: Datagram) {
+    fn send_probe(&self, to: NodeId, datagram: Datagram) {
         let mut message = probes::MARK.to_vec();
         postcard::to_extend(&datagram, &mut message).expect("it is plain data");
-        self.send(socket, to, &message);
+        self.send(to, &message);
     }
 
     /// Processes the pending notifications, timers and outgoing datagrams of the SWIM
     /// implementation (`foca`).
-    fn drain_runtime(&mut self, socket: &UdpSocket) {
+    fn drain_runtime(&mut self) {
         while let Some(notification) = self.runtime.to_notify() {
             match notification {
                 OwnedNotification::MemberUp(id) => self.local.set_suspect(id.node, false),
@@ -200,16 +207,15 @@ impl Gossip {
             self.timers.push(Reverse((now + after, timer)));
         }
         while let Some((to, message)) = self.runtime.to_send() {
-            self.send(socket, to.node, &message);
+            self.send(to.node, &message);
         }
     }
 
-    fn send(&self, socket: &UdpSocket, to: NodeId, message: &[u8]) {
+    fn send(&self, to: NodeId, message: &[u8]) {
         let Some(address) = self.local.location(to) else { return };
         let signed = [&self.local.node().0.to_le_bytes(), message].concat();
         let mac = self.local.keys(&[]).sign(&[&self.cluster.to_le_bytes(), &signed]);
-        // Ignore errors: gossip tolerates lost datagrams.
-        let _ = socket.try_send_to(&[&mac[..MAC_BYTES], &signed].concat(), address);
+        self.socket.send(&[&mac[..MAC_BYTES], &signed].concat(), address);
     }
 }
 

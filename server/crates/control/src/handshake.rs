@@ -23,13 +23,14 @@ use serde::{Deserialize, Serialize};
 use tokio::io::AsyncReadExt;
 use velodrome_ring::NodeId;
 use velodrome_ring::replication::Member;
-use velodrome_tls::peers::{PeerStream, session_binding};
+use velodrome_tls::peers::session_binding;
 
-use crate::calls::Call;
 use crate::features::Features;
 use crate::local::{LocalNode, lock};
+use crate::membership::{Call, Founder};
 use crate::message::{Undecodable, read_optional, write};
 use crate::passwords::PROOFS_MAX;
+use crate::platform::PeerStream;
 use crate::secrets::Keys;
 use crate::status::Build;
 
@@ -74,6 +75,9 @@ pub(crate) struct Hello {
     /// What its peers must have. Encoded after the call; release 0.4.0 does not send it.
     #[serde(skip)]
     pub(crate) required: Features,
+    /// Encoded after those; release 0.4.0 does not send it.
+    #[serde(skip)]
+    pub(crate) founder: Founder,
     /// Not sent: the handshake has shown that both nodes know the same secret or password.
     #[serde(skip)]
     pub(crate) knows_password: bool,
@@ -196,7 +200,7 @@ pub(crate) async fn initiate(
     }
     let status = HandshakeError::of_code(stream.read_u8().await?);
     match status.and_then(|()| check(own, &other)).and_then(|()| check_password(local, &other)) {
-        // It stops if it has founded that cluster by mistake (`calls.rs`), and this node must not.
+        // It stops if it has founded that cluster by mistake (`membership/callers.rs`), and this node must not.
         Err(HandshakeError::Cluster) if local.is_member(other.node) => {
             Err(HandshakeError::Transport("it is in another cluster now".to_owned()))
         }
@@ -307,8 +311,8 @@ fn check(own: &Hello, other: &Hello) -> Result<(), HandshakeError> {
 }
 
 fn encode(hello: &Hello) -> Vec<u8> {
-    let body =
-        postcard::to_vec(&(hello, hello.features, &hello.build, &hello.call, hello.required));
+    let Hello { features, build, call, required, founder, .. } = hello;
+    let body = postcard::to_vec(&(hello, features, build, call, required, founder));
     let body = body.expect("it is plain data");
     [&MAGIC[..], &VERSION.to_le_bytes(), &(body.len() as u16).to_le_bytes(), &body].concat()
 }
@@ -349,8 +353,9 @@ fn decode(body: &[u8]) -> Result<Hello, Undecodable> {
         return Ok(Hello { features, ..hello });
     }
     let ((build, call), rest) = postcard::take_from_bytes(rest)?;
-    let (required, _) = read_optional(rest)?;
-    Ok(Hello { features, build, call, required, ..hello })
+    let (required, rest) = read_optional(rest)?;
+    let (founder, _) = read_optional(rest)?;
+    Ok(Hello { features, build, call, required, founder, ..hello })
 }
 
 /// What each side signs to prove that it knows the cluster secret.
@@ -378,6 +383,7 @@ mod tests {
             build: Build::default(),
             call: None,
             required: Features::default(),
+            founder: Founder::Any,
             knows_password: false,
         };
         let fields = b"\x01a\x02\x03\x04\x05\x01\x06\x07\x08\x09\x0a\xac\x02";
@@ -386,10 +392,11 @@ mod tests {
         assert_eq!(decode(&previous_release), Ok(hello.clone()));
         let hello_bytes = encode(&hello);
         let body =
-            hello_bytes.strip_prefix(b"VELO\x04\x00\x29\x00").expect("magic, version, length");
+            hello_bytes.strip_prefix(b"VELO\x04\x00\x2a\x00").expect("magic, version, length");
         assert!(body.starts_with(&previous_release), "new fields come last");
         let (features, required) = (Features::SUPPORTED, Features::REQUIRED);
-        let current = Hello { features, required, build: Build::own(), ..hello };
+        let founder = Founder::Only(NodeId(12));
+        let current = Hello { features, required, founder, build: Build::own(), ..hello };
         let mut later = encode(&current).split_off(8);
         later.extend(b"a field of a later release");
         assert_eq!(decode(&later), Ok(current));

@@ -7,93 +7,206 @@
 //! A dedicated thread writes and syncs it, because an fsync may take longer than a heartbeat. To
 //! compact the file, a new one with only the current state is renamed over it.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
-use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::io;
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
+use std::task::Waker;
 use std::time::Duration;
 
-use rustix::fs::{FallocateFlags, fallocate};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use velodrome_process::write_timer::WriteTimer;
+
+use crate::platform::{DataDir, DurableFile, NextStep, Worker};
 
 pub(crate) const FILE: &str = "cluster.log";
 /// What is wrong with a file that has an intact record which this release does not know.
 pub(crate) const IS_NEWER: &str = "was written by a later release: start that one again";
 const HEADER_BYTES: usize = 12;
-/// Disk space preallocated beyond the content of a new file.
+/// Disk space preallocated beyond the content of a new file, so that a full disk does not stop this
+/// node from voting.
 const RESERVE_BYTES: u64 = 4 << 20;
 /// The delay between write attempts, for example while the disk is full.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// A handle to the writer thread, which exits when the handle is dropped.
+type Timer = WriteTimer<Box<dyn Fn() -> u64 + Send + Sync>>;
+
+/// A handle to the writer, which finishes its work and stops when the handle is dropped.
 pub(crate) struct Journal {
     ops: Sender<WriteOp>,
-    timer: Arc<WriteTimer>,
+    writer: Waker,
+    timer: Arc<Timer>,
 }
 
 /// Called once all preceding bytes are durable.
 pub(crate) type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-/// A request to the writer thread.
+/// A request to the writer.
 pub(crate) enum WriteOp {
     /// Appends encoded records. The callback is called once they are synced to disk.
     Append(Vec<u8>, Option<Done>),
     /// Replaces the whole file.
     Replace(Vec<u8>),
-    /// Deletes the file and stops the thread.
-    Erase,
+    /// Deletes the file, and stops the writer.
+    Erase(Done),
+    /// Stops the writer.
+    Close,
 }
 
 impl Journal {
-    /// Creates a new file and starts its writer thread.
-    pub(crate) fn create(directory: &Path, content: &[u8]) -> io::Result<Journal> {
-        fs::create_dir_all(directory)?;
-        let path = directory.join(FILE);
-        let file = replace(&path, content)?;
-        sync_parent_dir(&path)?;
+    /// Creates a new file and starts its writer.
+    pub(crate) fn create(directory: &DataDir, content: &[u8]) -> io::Result<Journal> {
+        let file = directory.replace(FILE, content, RESERVE_BYTES)?;
+        directory.sync()?;
         let (ops, incoming) = channel();
-        let thread = std::thread::Builder::new().name("cluster-log".to_owned());
-        let len = content.len() as u64;
-        let journal = Journal { ops, timer: Arc::default() };
-        let timer = journal.timer.clone();
-        thread.spawn(move || write(file, len, &path, &incoming, &timer))?;
-        Ok(journal)
+        let platform = directory.platform().clone();
+        let timer = Arc::new(Timer::new(Box::new(move || platform.boot_ns())));
+        let writer = Writer {
+            directory: directory.clone(),
+            file,
+            len: content.len() as u64,
+            ops: incoming,
+            timer: timer.clone(),
+            frames: Vec::new(),
+            waiting: Vec::new(),
+            is_failing: false,
+            is_renamed: false,
+        };
+        let writer =
+            directory.platform().spawn_worker("cluster-log", Box::new(|| Box::new(writer)))?;
+        Ok(Journal { ops, writer, timer })
     }
 
     /// Times the writes. One that fails lasts until a retry succeeds.
-    pub(crate) fn timer(&self) -> &WriteTimer {
+    pub(crate) fn timer(&self) -> &Timer {
         &self.timer
     }
 
     pub(crate) fn submit(&self, op: WriteOp) {
-        // The thread exits early only after `Erase`. Fail the callback so that its waiter does not
-        // hang.
-        if let Err(unsent) = self.ops.send(op)
-            && let WriteOp::Append(_, Some(done)) = unsent.0
-        {
-            done(Err(io::Error::other("the file has been removed")));
+        self.timer.begin();
+        // It fails only after `Erase` or `Close`, which are the last requests.
+        _ = self.ops.send(op);
+        self.writer.wake_by_ref();
+    }
+}
+
+impl Drop for Journal {
+    fn drop(&mut self) {
+        self.submit(WriteOp::Close);
+    }
+}
+
+/// Raft stops permanently on a storage error, so failed writes are retried until they succeed.
+/// Meanwhile this node does not vote.
+struct Writer {
+    directory: DataDir,
+    file: Box<dyn DurableFile>,
+    /// The durable length of the file.
+    len: u64,
+    ops: Receiver<WriteOp>,
+    timer: Arc<Timer>,
+    /// What has yet to be written, and who waits for it.
+    frames: Vec<u8>,
+    waiting: Vec<Done>,
+    is_failing: bool,
+    /// The file was replaced, and the directory has not been synced since.
+    is_renamed: bool,
+}
+
+impl Worker for Writer {
+    fn step(&mut self) -> NextStep {
+        let mut has_work = self.is_failing;
+        // Group commit: everything queued so far shares one sync.
+        loop {
+            match self.ops.try_recv() {
+                Ok(WriteOp::Append(frames, done)) => {
+                    self.frames.extend(frames);
+                    self.waiting.extend(done);
+                }
+                Ok(WriteOp::Replace(content)) => self.replace(&content),
+                Ok(WriteOp::Erase(done)) => {
+                    done(self.directory.remove(FILE).and_then(|()| self.directory.sync()));
+                    self.fail_waiting();
+                    return NextStep::Never;
+                }
+                Ok(WriteOp::Close) | Err(TryRecvError::Disconnected) => {
+                    self.flush();
+                    self.fail_waiting();
+                    return NextStep::Never;
+                }
+                Err(TryRecvError::Empty) => break,
+            }
+            has_work = true;
         }
+        if has_work {
+            self.flush();
+        }
+        if self.is_failing { NextStep::Within(RETRY_DELAY) } else { NextStep::WhenWoken }
+    }
+}
+
+impl Writer {
+    fn replace(&mut self, content: &[u8]) {
+        self.timer.begin();
+        match self.directory.replace(FILE, content, RESERVE_BYTES) {
+            Ok(file) => {
+                (self.file, self.len, self.is_renamed) = (file, content.len() as u64, true);
+                // The new content includes them.
+                self.frames.clear();
+            }
+            Err(error) => tracing::warn!(%error, "{} could not be compacted", self.path()),
+        }
+    }
+
+    fn flush(&mut self) {
+        self.timer.begin();
+        if let Err(error) = self.write() {
+            if !std::mem::replace(&mut self.is_failing, true) {
+                tracing::error!(
+                    %error,
+                    "{} cannot be written: this node cannot vote in Raft until it can; check the disk",
+                    self.path()
+                );
+            }
+            return;
+        }
+        self.timer.end();
+        if std::mem::take(&mut self.is_failing) {
+            tracing::info!("{} can be written again", self.path());
+        }
+        self.len += self.frames.len() as u64;
+        self.frames.clear();
+        self.waiting.drain(..).for_each(|done| done(Ok(())));
+    }
+
+    fn write(&mut self) -> io::Result<()> {
+        // A retry overwrites any partial write.
+        self.file.write_durably(&self.frames, self.len)?;
+        if self.is_renamed {
+            self.directory.sync()?;
+            self.is_renamed = false;
+        }
+        Ok(())
+    }
+
+    fn fail_waiting(&mut self) {
+        self.waiting.drain(..).for_each(|done| done(Err(io::Error::other("the file is closed"))));
+    }
+
+    fn path(&self) -> String {
+        self.directory.path().join(FILE).display().to_string()
     }
 }
 
 /// Reads the records of the file. Returns `None` if it is missing or corrupt; the node must then
 /// rejoin under a new Raft id, because it may have voted. An intact record that cannot be decoded is
 /// from a later release, and an error.
-pub(crate) fn read<T: for<'a> Deserialize<'a>>(directory: &Path) -> io::Result<Option<Vec<T>>> {
-    let path = directory.join(FILE);
-    let content = match fs::read(&path) {
-        Ok(content) => content,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error),
-    };
+pub(crate) fn read<T: for<'a> Deserialize<'a>>(directory: &DataDir) -> io::Result<Option<Vec<T>>> {
+    let Some(content) = directory.read(FILE)? else { return Ok(None) };
     let Some(records) = encoded_records(&content) else {
         tracing::error!(
             "{} is damaged: this node discards its Raft state and rejoins its cluster",
-            path.display()
+            directory.path().join(FILE).display()
         );
         return Ok(None);
     };
@@ -131,94 +244,17 @@ fn digest(record: &[u8]) -> [u8; 8] {
     std::array::from_fn(|index| digest[index])
 }
 
-/// The writer thread. Raft stops permanently on a storage error, so failed writes are retried until
-/// they succeed. Meanwhile Raft waits and does not vote.
-fn write(mut file: File, mut len: u64, path: &Path, ops: &Receiver<WriteOp>, timer: &WriteTimer) {
-    let (mut frames, mut waiting) = (Vec::new(), Vec::new());
-    let (mut is_failing, mut is_renamed) = (false, false);
-    loop {
-        let op = match is_failing {
-            true => ops.recv_timeout(RETRY_DELAY),
-            false => ops.recv().map_err(RecvTimeoutError::from),
-        };
-        if matches!(op, Err(RecvTimeoutError::Disconnected)) {
-            return;
-        }
-        timer.begin();
-        // Group commit: everything queued so far shares one sync.
-        for op in op.into_iter().chain(ops.try_iter()) {
-            match op {
-                WriteOp::Append(more, done) => {
-                    frames.extend(more);
-                    waiting.extend(done);
-                }
-                WriteOp::Replace(content) => match replace(path, &content) {
-                    // The new content includes all earlier frames.
-                    Ok(new) => {
-                        (file, len, is_renamed) = (new, content.len() as u64, true);
-                        frames.clear();
-                    }
-                    Err(error) => {
-                        tracing::warn!(%error, "{} could not be compacted", path.display());
-                    }
-                },
-                WriteOp::Erase => {
-                    if let Err(error) = fs::remove_file(path) {
-                        tracing::error!(%error, "{} could not be removed", path.display());
-                    }
-                    return;
-                }
-            }
-        }
-        // A retry overwrites any partial write.
-        let written = file.write_all_at(&frames, len).and_then(|()| file.sync_data());
-        match written.and_then(|()| if is_renamed { sync_parent_dir(path) } else { Ok(()) }) {
-            Ok(()) => {
-                timer.end();
-                is_renamed = false;
-                if std::mem::replace(&mut is_failing, false) {
-                    tracing::info!("{} can be written again", path.display());
-                }
-                len += frames.len() as u64;
-                frames.clear();
-                waiting.drain(..).for_each(|done: Done| done(Ok(())));
-            }
-            Err(error) if !is_failing => {
-                is_failing = true;
-                tracing::error!(
-                    %error,
-                    "{} cannot be written: this node cannot vote in Raft until it can; check the \
-                     disk",
-                    path.display()
-                );
-            }
-            Err(_) => {}
-        }
-    }
-}
-
-/// Atomically replaces the file. The rename is durable once the directory has been synced.
-fn replace(path: &Path, content: &[u8]) -> io::Result<File> {
-    let new: PathBuf = path.with_extension("new");
-    let mut file = File::create(&new)?;
-    // Preallocate, so that a full disk does not stop this node from voting. Not every file system
-    // supports it.
-    let _ = fallocate(&file, FallocateFlags::KEEP_SIZE, 0, content.len() as u64 + RESERVE_BYTES);
-    file.write_all(content)?;
-    file.sync_data()?;
-    fs::rename(&new, path)?;
-    Ok(file)
-}
-
-pub(crate) fn sync_parent_dir(path: &Path) -> io::Result<()> {
-    path.parent().map_or(Ok(()), |directory| File::open(directory)?.sync_all())
-}
-
 #[cfg(test)]
 mod tests {
+    use std::fs;
     use std::process::Command;
 
     use super::*;
+    use crate::platform::System;
+
+    fn on_disk(directory: &tempfile::TempDir) -> DataDir {
+        DataDir::new(Arc::new(System), directory.path())
+    }
 
     #[test]
     fn a_record_of_a_later_release_is_not_taken_for_damage() {
@@ -226,7 +262,8 @@ mod tests {
         let mut content = Vec::new();
         frame(&mut content, &100_u8);
         fs::write(directory.path().join(FILE), content).expect("the disk has space");
-        let error = read::<crate::raft_log::Record>(directory.path()).expect_err("no such record");
+        let error =
+            read::<crate::raft_log::Record>(&on_disk(&directory)).expect_err("no such record");
         assert!(error.to_string().contains("later release"), "{error}");
     }
 
@@ -238,7 +275,7 @@ mod tests {
         if !mount.status().is_ok_and(|status| status.success()) {
             return println!("skipped: this process may not mount a file system");
         }
-        let journal = Journal::create(directory.path(), &[]).expect("the disk has space");
+        let journal = Journal::create(&on_disk(&directory), &[]).expect("the disk has space");
         let ballast = directory.path().join("ballast");
         fs::write(&ballast, vec![1; 200 << 10]).expect("the disk has space");
         let mut frames = Vec::new();
@@ -255,7 +292,7 @@ mod tests {
         }
         fs::remove_file(ballast).expect("it is there");
         let outcome = is_done.recv_timeout(Duration::from_secs(10));
-        let found = read::<Vec<u8>>(directory.path());
+        let found = read::<Vec<u8>>(&on_disk(&directory));
         drop(journal);
         let _ = Command::new("umount").arg("-l").arg(directory.path()).status();
         assert!(matches!(outcome, Ok(Ok(()))), "{outcome:?}");

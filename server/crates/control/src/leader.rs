@@ -13,7 +13,7 @@ use super::handshake::{Hello, Process, Purpose};
 use super::local::{LocalNode, NO_LEADER, RaftContext, lock};
 use super::message::{HAS_LEFT, LeaderCommand, Response};
 use super::peer::connect;
-use super::state_machine::Proposal;
+use super::raft::types::Proposal;
 use super::{balance, growth, recovery, voters, weights};
 
 /// The interval of the leader's periodic checks, unless an event wakes it earlier.
@@ -106,9 +106,7 @@ async fn greeting_of(local: &LocalNode, context: &RaftContext, node: NodeId) -> 
 
 /// Performs the leader's duties whenever this node is the leader.
 pub(crate) async fn serve(local: Arc<LocalNode>, context: RaftContext) {
-    let mut metrics = context.raft.server_metrics();
-    // Fails only when Raft has stopped.
-    while metrics.wait_for(|metrics| metrics.state.is_leader()).await.is_ok() {
+    while context.raft.wait_until_leading(true).await.is_ok() {
         tracing::info!("this node is now the Raft leader");
         // Run these concurrently: a slow membership change must not delay failover.
         tokio::select! {
@@ -119,7 +117,7 @@ pub(crate) async fn serve(local: Arc<LocalNode>, context: RaftContext) {
             () = growth::report_busy(&local, &context) => {}
             () = weights::maintain(&local, &context) => {}
             () = allow_shared_log(&local, &context) => {}
-            _ = metrics.wait_for(|metrics| !metrics.state.is_leader()) => {}
+            _ = context.raft.wait_until_leading(false) => {}
         }
         tracing::info!("this node is no longer the Raft leader");
     }
@@ -136,10 +134,15 @@ async fn maintain_groups(local: &Arc<LocalNode>, context: &RaftContext) {
     };
     loop {
         tick(local, context, &mut term).await;
+        let due = Instant::now() + TICK_INTERVAL;
         tokio::select! {
-            () = tokio::time::sleep(TICK_INTERVAL) => {}
+            () = tokio::time::sleep_until(due) => {}
             () = local.suspicion.notified() => {}
             _ = changes.changed() => {}
+        }
+        // This process was suspended, so it has yet to read what the others have sent.
+        if due.elapsed() > SUSPECT_TIMEOUT / 2 {
+            tokio::time::sleep(TICK_INTERVAL).await;
         }
     }
 }
@@ -206,11 +209,14 @@ fn health_changes(local: &LocalNode, cluster: &Cluster, since: Instant) -> Vec<C
     for node in cluster.nodes.values() {
         let member = node.info.member;
         let (last_seen, is_suspect) = local.health(member.node);
-        // A new leader gives every node a full timeout to respond.
-        let silence = last_seen.unwrap_or(since).elapsed();
+        // Until this node led, the others had only their vitals to send it. A node that it has never
+        // seen gets a full timeout to respond.
+        let heard_before_term = local.heard_at(member.node).map(|at| at.min(since));
+        let silence =
+            last_seen.map(|at| heard_before_term.unwrap_or(at).max(at)).unwrap_or(since).elapsed();
         let is_down = match node.is_down {
             false => silence > if is_suspect { SUSPECT_TIMEOUT } else { DOWN_TIMEOUT },
-            true => last_seen.is_none() || silence > SUSPECT_TIMEOUT / 2,
+            true => last_seen.is_none_or(|at| at.elapsed() > SUSPECT_TIMEOUT / 2),
         };
         if is_down != node.is_down {
             let state = if is_down { "is down" } else { "is up again" };

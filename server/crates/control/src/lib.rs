@@ -4,9 +4,11 @@
 //!
 //! | module | purpose |
 //! |---|---|
-//! | `bootstrap` | discovers or creates the cluster |
-//! | `calls` | keeps a member without state, or a removed one, from founding a second cluster |
+//! | `membership` | decides which cluster this node is in: a state machine without I/O |
+//! | `participate`, `bootstrap`, `member` | perform its actions: discover, found, join and serve |
+//! | `calls` | calls members without state, and removed ones, so that they found no second cluster |
 //! | `raft`, `state_machine`, `raft_log`, `journal` | replicate the cluster state |
+//! | `lag` | extends timeouts while disks or the network are slow |
 //! | `election` | triggers heartbeats and elections |
 //! | `voters` | chooses the Raft voters |
 //! | `leader` | admits nodes, marks nodes down and plans migrations |
@@ -29,6 +31,7 @@
 //! | `rotation` | accepts the passwords of all running members, and ends the old one |
 //! | `flags` | reports what this node was started with |
 //! | `secrets`, `passwords` | sign with the cluster secret and reload it, or stand in for it |
+//! | `platform` | clocks, sockets, files and threads, which the tests simulate |
 //! | `local` | state shared by this thread's tasks |
 //! | `registry` | stores function libraries, scripts and the definitions of search indexes |
 //! | `event`, `status`, `features` | interfaces to shards, operators and other releases |
@@ -53,15 +56,20 @@ mod gossip;
 mod growth;
 mod handshake;
 mod journal;
+mod lag;
 mod leader;
 mod links;
 mod local;
+mod member;
+mod membership;
 mod message;
 mod metrics;
 mod name;
 mod operate;
+mod participate;
 mod passwords;
 mod peer;
+pub mod platform;
 mod port;
 mod probes;
 mod proposals;
@@ -76,6 +84,8 @@ mod released;
 mod rotation;
 mod secrets;
 pub mod settings;
+#[cfg(any(test, feature = "simulation"))]
+pub mod simulation;
 mod state_machine;
 pub mod status;
 #[cfg(test)]
@@ -89,13 +99,11 @@ mod weights;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, mpsc as blocking};
-use std::thread::JoinHandle;
+use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::net::{TcpListener, UdpSocket};
-use tokio::runtime::{Builder, Handle};
-use tokio::sync::{Notify, mpsc};
+use tokio::runtime::Handle;
+use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use velodrome_acl::users::LatestUsers;
@@ -103,7 +111,7 @@ use velodrome_config::ClusterSecrets;
 use velodrome_ids::ShardId;
 use velodrome_protocol::resp::SimpleReply;
 use velodrome_ring::NodeId;
-use velodrome_ring::cluster::{Change, Cluster, Layout, NodeInfo, Primaries};
+use velodrome_ring::cluster::{Cluster, Layout, NodeInfo, Primaries};
 use velodrome_ring::flags::NodeFlags;
 use velodrome_ring::settings::Values;
 use velodrome_ring::vitals::{ClusterVitals, Vitals};
@@ -112,25 +120,17 @@ use velodrome_tls::Certificates;
 pub use self::capacity::NodeMemory;
 pub use self::event::{ControlEvent, ControlRequest, Operation, SettingsGuard};
 pub use self::flags::{Durability, LoadedAof};
-use self::links::Links;
-use self::local::{LocalNode, RaftContext, lock};
-use self::message::LeaderCommand;
+use self::local::{LocalNode, Queues, lock};
 pub use self::name::default_name;
+use self::participate::{Action, Event, Participant};
+use self::platform::{Datagrams, Listener, Pending, Platform};
 use self::probes::Now;
 pub use self::probes::PathQuality;
-use self::raft_log::RaftLog;
-use self::recovery::RecoveryAction;
 use self::registry::{IndexRegistry, ScriptRegistry};
 pub use self::users::Unapplied;
 
 /// Capacity of the queue of requests from shards. Further ones are dropped.
 const REQUESTS_MAX: usize = 1024;
-/// Capacity of the queue of proposal batches. Shards resend lost proposals.
-const PROPOSALS_MAX: usize = 256;
-/// How long to batch cluster changes into one event.
-const BATCH_DELAY: Duration = Duration::from_millis(1);
-/// How long to wait for Raft to shut down when the node stops.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The configuration of the control thread.
 #[derive(Clone, Debug)]
@@ -175,6 +175,17 @@ pub struct ControlConfig {
     pub replace_after_ms: u64,
     /// How often a node is probed by gossip.
     pub probe_interval: Duration,
+}
+
+impl ControlConfig {
+    fn may_found(&self) -> bool {
+        self.join.is_empty()
+    }
+
+    /// Where this node looks for its cluster.
+    fn seed_addresses(&self) -> &[String] {
+        if self.may_found() { &self.peers } else { &self.join }
+    }
 }
 
 /// The control thread's interface to this node's shards.
@@ -232,7 +243,7 @@ pub trait Shards: Send + Sync {
     /// Says why the file is unchanged.
     fn rewrite_config(&self, is_wanted: &dyn Fn(&str) -> bool) -> Result<(), String>;
 
-    /// Stops this node, and starts it again under another name.
+    /// Stops this node, and starts it again under this name.
     fn restart_as(&self, name: String);
 
     /// Called when the node has left the cluster on request, or with an error that explains why it
@@ -245,7 +256,8 @@ pub struct Control {
     local: Arc<LocalNode>,
     runtime: Handle,
     stop: Arc<Notify>,
-    thread: JoinHandle<()>,
+    /// The end of the thread.
+    end: Pending<'static, ()>,
 }
 
 /// A non-blocking handle through which shards send requests to the control thread.
@@ -279,7 +291,7 @@ impl ControlHandle {
     #[must_use]
     pub fn take_health(&self) -> ControlHealth {
         let Some(context) = self.local.context() else { return ControlHealth::default() };
-        let paths = lock(&self.local.probes).qualities(Now::read());
+        let paths = lock(&self.local.probes).qualities(Now::read(&*self.local.platform));
         let unclean = lock(&self.local.unclean_failovers);
         ControlHealth {
             election: Some(context.machine.cluster()).filter(|it| !it.is_served()),
@@ -322,24 +334,57 @@ pub fn has_raft_log(data_dir: &Path) -> bool {
 ///
 /// # Errors
 /// Returns a one-line message for the operator.
-pub fn start(setup: ControlConfig, shards: Arc<dyn Shards>) -> Result<Control, String> {
-    let failed = |error| format!("the control thread could not start: {error}");
-    let runtime = Builder::new_current_thread().enable_all().build().map_err(failed)?;
-    let ports = runtime.block_on(Ports::bind(&setup))?;
+pub async fn start(
+    setup: ControlConfig,
+    platform: Arc<dyn Platform>,
+    shards: Arc<dyn Shards>,
+) -> Result<Control, String> {
+    let stop = Arc::new(Notify::new());
+    let (sender, opened) = oneshot::channel();
+    let opening = open(setup, platform.clone(), shards, stop.clone());
+    let main = async {
+        match opening.await {
+            Ok((local, task)) => {
+                _ = sender.send(Ok((local, Handle::current())));
+                task.await;
+            }
+            Err(reason) => _ = sender.send(Err(reason)),
+        }
+    };
+    let end = platform.spawn_event_loop("control", Box::pin(main));
+    let Ok(opened) = opened.await else {
+        let error = end.await.expect_err("it reports before it ends");
+        return Err(format!("the control thread could not start: {error}"));
+    };
+    let (local, runtime) = opened?;
+    Ok(Control { local, runtime, stop, end })
+}
+
+/// Binds the peer port and loads the Raft log. Returns the node, and the task that runs it until `stop`.
+async fn open(
+    setup: ControlConfig,
+    platform: Arc<dyn Platform>,
+    shards: Arc<dyn Shards>,
+    stop: Arc<Notify>,
+) -> Result<(Arc<LocalNode>, impl Future<Output = ()> + Send), String> {
+    let ports = Ports::bind(&setup, &*platform).await?;
     let mut info = setup.info.clone();
     info.member.incarnation = 0;
     if let Some(host) = info.peer_address.strip_suffix(":0") {
         info.peer_address = format!("{host}:{}", ports.number);
     }
     let (requests, request_rx) = mpsc::channel(REQUESTS_MAX);
-    let local = Arc::new(LocalNode::new(setup, info, shards, requests)?);
-    let recovered = bootstrap::load(&local)?;
-    let stop = Arc::new(Notify::new());
-    let handle = runtime.handle().clone();
-    let task = run(local.clone(), ports, recovered, request_rx, stop.clone());
-    let thread = std::thread::Builder::new().name("control".to_owned());
-    let thread = thread.spawn(move || runtime.block_on(task)).map_err(failed)?;
-    Ok(Control { local, runtime: handle, stop, thread })
+    let (actions, steps) = mpsc::unbounded_channel();
+    let stored = bootstrap::load(&setup, &platform)?;
+    let cluster = stored.as_ref().map_or(0, |raft_log| raft_log.owner().cluster);
+    let queues = Queues { requests, actions };
+    let local = Arc::new(LocalNode::new(setup, platform, info, shards, queues, cluster));
+    if let Some(raft_log) = &stored {
+        bootstrap::assume_stored_state(&local, raft_log)?;
+    }
+    let participant =
+        Participant { local: local.clone(), gossip: ports.gossip, stored, requests: request_rx };
+    Ok((local, run(participant, steps, ports.listeners, stop)))
 }
 
 impl Control {
@@ -354,29 +399,25 @@ impl Control {
         if let Some(aof) = aof {
             self.local.loaded_aof.get_or_init(|| aof);
         }
-        self.local.is_loaded.notify_one();
+        let local = self.local.clone();
+        self.runtime.spawn(async move { local.step(Event::Loaded) });
     }
 
-    /// Hands this node's primaries over to other nodes, then gives up its vote. Blocks until done
-    /// or until `time_limit` has passed.
-    pub fn hand_over(&self, time_limit: Duration) {
-        let (done, is_done) = blocking::channel();
+    /// Hands this node's primaries over to other nodes, then gives up its vote. Waits for that, up
+    /// to `time_limit`.
+    pub async fn hand_over(&self, time_limit: Duration) {
         let local = self.local.clone();
-        self.runtime.spawn(async move {
-            hand_over(&local).await;
-            // The receiver is gone after a timeout.
-            let _ = done.send(());
-        });
-        if is_done.recv_timeout(time_limit).is_err() {
+        let task = self.runtime.spawn(async move { member::hand_over(&local).await });
+        if timeout(time_limit, task).await.is_err() {
             tracing::warn!("stopping before all groups have moved: the rest will fail over");
         }
     }
 
-    /// Stops and joins the thread.
-    pub fn stop(self) {
+    /// Stops the thread, and waits for its end.
+    pub async fn stop(self) {
         self.stop.notify_one();
-        if self.thread.join().is_err() {
-            tracing::error!("the control thread panicked");
+        if let Err(error) = self.end.await {
+            tracing::error!(%error, "the control thread has failed");
         }
     }
 }
@@ -384,24 +425,24 @@ impl Control {
 /// The sockets of the peer port. Gossip uses the same port number for UDP.
 struct Ports {
     number: u16,
-    listeners: Vec<TcpListener>,
-    gossip: Arc<UdpSocket>,
+    listeners: Vec<Box<dyn Listener>>,
+    gossip: Arc<dyn Datagrams>,
 }
 
 impl Ports {
     /// Binds the peer port for TCP and UDP. An OS-assigned TCP port may be in use for UDP, so this
     /// retries a few times.
-    async fn bind(setup: &ControlConfig) -> Result<Ports, String> {
+    async fn bind(setup: &ControlConfig, platform: &dyn Platform) -> Result<Ports, String> {
         let retries = if setup.peer_port == 0 { 15 } else { 0 };
         for _ in 0..retries {
-            if let Ok(ports) = Ports::try_bind(setup).await {
+            if let Ok(ports) = Ports::try_bind(setup, platform).await {
                 return Ok(ports);
             }
         }
-        Ports::try_bind(setup).await
+        Ports::try_bind(setup, platform).await
     }
 
-    async fn try_bind(setup: &ControlConfig) -> Result<Ports, String> {
+    async fn try_bind(setup: &ControlConfig, platform: &dyn Platform) -> Result<Ports, String> {
         let mut number = setup.peer_port;
         let mut listeners = Vec::new();
         let mut gossip = None;
@@ -410,12 +451,12 @@ impl Ports {
             let failed = |error: std::io::Error| {
                 format!("{address}: {error}: choose another port for nodes with --peer-port")
             };
-            let listener = TcpListener::bind(address).await.map_err(failed)?;
-            number = listener.local_addr().map_err(failed)?.port();
+            let listener = platform.listen(address).await.map_err(failed)?;
+            number = listener.port();
             listeners.push(listener);
             if gossip.is_none() {
-                let socket = UdpSocket::bind(SocketAddr::new(host, number)).await;
-                gossip = Some(Arc::new(socket.map_err(failed)?));
+                let socket = platform.bind(SocketAddr::new(host, number)).await;
+                gossip = Some(socket.map_err(failed)?.into());
             }
         }
         let gossip = gossip.ok_or("the peer port has no address to listen on: check --bind")?;
@@ -425,181 +466,22 @@ impl Ports {
 
 /// The main function of the control thread.
 async fn run(
-    local: Arc<LocalNode>,
-    ports: Ports,
-    recovered: Option<RaftLog>,
-    requests: mpsc::Receiver<ControlRequest>,
+    participant: Participant,
+    steps: mpsc::UnboundedReceiver<Vec<Action>>,
+    listeners: Vec<Box<dyn Listener>>,
     stop: Arc<Notify>,
 ) {
-    let mut tasks = JoinSet::new();
+    let (local, mut tasks) = (participant.local.clone(), JoinSet::new());
     tasks.spawn(secrets::reload(local.clone()));
-    for listener in ports.listeners {
+    for listener in listeners {
         tasks.spawn(port::serve(local.clone(), listener));
     }
-    let mut second_cluster = local.second_cluster.subscribe();
-    let membership = async {
-        let outcome = participate(&local, &ports.gossip, recovered, requests).await;
-        if outcome.as_ref().is_err_and(|error| error == bootstrap::NAME_TAKEN)
-            && let Some(name) = name::find_free(&local).await
-        {
-            tracing::warn!("another node has the name of this one: restarting as node {name}");
-            local.shards.restart_as(name);
-            std::future::pending::<()>().await;
-        }
-        outcome
-    };
-    let outcome = tokio::select! {
-        () = stop.notified() => None,
-        outcome = membership => Some(outcome),
-        Ok(error) = second_cluster.wait_for(Option::is_some) => error.clone().map(Err),
-    };
-    let context = local.context();
-    if let Some(outcome) = outcome {
-        // There is nothing to hand over.
-        local.set_context(None);
-        local.shards.on_exit(outcome);
-        stop.notified().await;
+    tokio::select! {
+        () = stop.notified() => {}
+        () = participant.run(steps) => {}
     }
-    if let Some(context) = context {
-        // Shutdown waits for the Raft log, which may be blocked on a full disk. Dropping the
-        // runtime stops Raft anyway.
-        let _ = timeout(SHUTDOWN_TIMEOUT, context.raft.shutdown()).await;
-    }
-    local.set_context(None);
-}
-
-/// Joins the cluster and serves it until the node leaves or hits a fatal error. The error tells the
-/// operator what to change.
-async fn participate(
-    local: &Arc<LocalNode>,
-    gossip: &Arc<UdpSocket>,
-    mut recovered: Option<RaftLog>,
-    mut requests: mpsc::Receiver<ControlRequest>,
-) -> Result<(), String> {
-    local.is_loaded.notified().await;
-    loop {
-        let bootstrap = bootstrap::join_or_create(local, recovered.take());
-        tokio::pin!(bootstrap);
-        let mut context = loop {
-            tokio::select! {
-                context = &mut bootstrap => break context?,
-                // Discard shard requests until there is a cluster.
-                Some(_) = requests.recv() => {}
-            }
-        };
-        local.set_context(Some(context.clone()));
-        loop {
-            let Some(action) = serve(local, &context, gossip, &mut requests).await else {
-                bootstrap::write_left_marker(local);
-                bootstrap::forget_cluster(local, &context).await;
-                return Ok(());
-            };
-            if action == RecoveryAction::Rejoin {
-                tracing::warn!("this node was removed from the cluster: rejoining as a new member");
-            }
-            let Some(next) = recovery::recover(local, &context, action).await? else { break };
-            context = next;
-        }
-    }
-}
-
-/// The control thread's main loop while this node is a member: runs the leader, gossip and metrics
-/// tasks, sends the shards each new cluster state, and handles their requests. Returns the recovery
-/// that the node needs, or `None` once it was decommissioned and all its groups have migrated.
-async fn serve(
-    local: &Arc<LocalNode>,
-    context: &RaftContext,
-    gossip: &Arc<UdpSocket>,
-    requests: &mut mpsc::Receiver<ControlRequest>,
-) -> Option<RecoveryAction> {
-    let mut tasks = JoinSet::new();
-    tasks.spawn(leader::serve(local.clone(), context.clone()));
-    tasks.spawn(gossip::run(local.clone(), context.clone(), gossip.clone()));
-    tasks.spawn(metrics::broadcast(local.clone(), context.clone()));
-    tasks.spawn(vitals::report(local.clone(), context.clone()));
-    tasks.spawn(contact::confirm(local.clone(), context.clone()));
-    let (proposals, proposed) = mpsc::channel(PROPOSALS_MAX);
-    tasks.spawn(proposals::commit(local.clone(), proposed));
-    let mut links = Links::new(local.clone(), context.clone());
-    let mut changes = context.machine.changes();
-    changes.mark_changed();
-    let recovery = recovery::wait_until_needed(local, context);
-    tokio::pin!(recovery);
-    let settings = users::apply_settings(local, context);
-    tokio::pin!(settings);
-    let (mut has_applied_settings, mut is_leaving) = (false, false);
-    loop {
-        tokio::select! {
-            () = &mut settings, if !has_applied_settings => {
-                has_applied_settings = true;
-                tasks.spawn(flags::maintain(local.clone(), context.clone()));
-                tasks.spawn(users::maintain_passwords(local.clone(), context.clone()));
-                changes.mark_changed();
-            }
-            action = &mut recovery => match action {
-                RecoveryAction::Rejoin if is_leaving => return None,
-                action => return Some(action),
-            },
-            Ok(()) = changes.changed() => {
-                // Coalesce a burst of changes into one event.
-                tokio::time::sleep(BATCH_DELAY).await;
-                changes.mark_unchanged();
-                let cluster = context.machine.cluster();
-                match cluster.nodes.get(&local.node()) {
-                    Some(own) if own.info.member > context.member => {
-                        return Some(RecoveryAction::Rejoin);
-                    }
-                    Some(own) => is_leaving = own.is_leaving,
-                    None if is_leaving => {
-                        voters::wait_until_spared(context).await;
-                        return None;
-                    }
-                    None => {}
-                }
-                if cluster.is_member(context.member) {
-                    let before = local.last_cluster();
-                    local.set_last_cluster(&cluster);
-                    if let Some(before) = before {
-                        calls::call_removed(local, &before, &cluster);
-                    }
-                    local.call_members(&cluster);
-                }
-                // An earlier state may have users that were revoked since, or lack this node's password.
-                if !has_applied_settings {
-                    continue;
-                }
-                local.set_shards_cluster(&cluster);
-                local.adopt_registries(&cluster);
-                for shard in ShardId::all(local.shards.count().into()) {
-                    local.shards.notify(shard, ControlEvent::Cluster { cluster: cluster.clone(), me: context.member });
-                }
-                links.sync_members(&cluster);
-                local.retain_members(|node| cluster.nodes.contains_key(&node));
-            }
-            Some(request) = requests.recv() => match request {
-                // Dropping is safe: shards resend lost proposals.
-                ControlRequest::Propose(batch) => _ = proposals.try_send(batch),
-                ControlRequest::LinkLost { peer, link } => links.lost(peer, link),
-                ControlRequest::Relocated(report) => _ = tokio::spawn(growth::open(local.clone(), report)),
-            },
-        }
-    }
-}
-
-/// Moves this node's primaries away, then gives up its vote if its Raft state will not survive the
-/// process.
-async fn hand_over(local: &Arc<LocalNode>) {
-    let Some(context) = local.context().filter(|it| !it.is_rejoining) else { return };
-    lock(&local.vitals).end_recovery();
-    let yields = Change::Yield { member: context.member, is_yielding: true };
-    if let Err(error) = local.commit(yields).await {
-        tracing::warn!(error, "could not hand over this node's primaries");
-    }
-    context.machine.wait_until(|cluster| !operate::can_hand_over(cluster, context.member)).await;
-    // Until the others know the new primaries, they send requests here.
-    catch_up::wait_for_others(local, &context).await;
-    // With a data directory, the node votes again after a restart.
-    if local.config.data_dir.is_none() {
-        local.send_to_leader(LeaderCommand::Retire { raft_id: context.raft_id }, false).await;
+    if let Some(context) = local.context() {
+        local.step(Event::Stopped);
+        participate::stop_raft(&context).await;
     }
 }

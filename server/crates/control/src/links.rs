@@ -2,24 +2,21 @@
 //! the node with the smaller id initiates them. Once authenticated, they are passed to the shards.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Shutdown;
-use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
-use hashbrown::HashMap;
-use socket2::SockRef;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use velodrome_ids::ShardId;
 use velodrome_ring::cluster::{Cluster, NodeInfo};
 use velodrome_ring::replication::Member;
-use velodrome_tls::peers::{PeerStream, into_parts, socket_of};
+use velodrome_tls::peers::{into_parts, socket_of};
 
 use super::handshake::Purpose;
 use super::local::{LocalNode, RaftContext};
 use super::message::Request;
 use super::peer::connect;
+use super::platform::PeerStream;
 use super::reach::{HEAD_START, PeerConnection, reach};
 use crate::event::ControlEvent;
 
@@ -35,7 +32,7 @@ const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(3);
 pub(crate) struct Links {
     local: Arc<LocalNode>,
     context: RaftContext,
-    connectors: HashMap<Member, Connector>,
+    connectors: BTreeMap<Member, Connector>,
 }
 
 struct Connector {
@@ -51,7 +48,7 @@ impl Drop for Connector {
 
 impl Links {
     pub(crate) fn new(local: Arc<LocalNode>, context: RaftContext) -> Links {
-        Links { local, context, connectors: HashMap::new() }
+        Links { local, context, connectors: BTreeMap::new() }
     }
 
     /// Connects to new members and drops the connectors of departed ones.
@@ -100,9 +97,8 @@ async fn keep_open(
     let count = local.info.cores.max(peer.cores);
     let mut missing: BTreeSet<u16> = (0..count).collect();
     let mut backoff = BACKOFF_MIN;
-    // Duplicate descriptors of relayed links. The shards own the links; these serve only to shut
-    // them down.
-    let mut relayed: BTreeMap<u16, OwnedFd> = BTreeMap::new();
+    // For each relayed link, what shuts it down. Its shard owns it.
+    let mut relayed: BTreeMap<u16, Box<dyn FnOnce() + Send>> = BTreeMap::new();
     loop {
         while let Ok(link) = losses.try_recv() {
             missing.extend(Some(link).filter(|&link| link < count));
@@ -117,9 +113,7 @@ async fn keep_open(
                     let address = &peer.peer_address;
                     if connect(&local, address, local.hello(Purpose::Control)).await.is_ok() {
                         // The shards detect the shutdown and request new links.
-                        for link in std::mem::take(&mut relayed).into_values() {
-                            _ = SockRef::from(&link).shutdown(Shutdown::Both);
-                        }
+                        std::mem::take(&mut relayed).into_values().for_each(|close| close());
                     }
                 }
             }
@@ -131,9 +125,9 @@ async fn keep_open(
             Ok(PeerConnection { stream, is_relayed, .. }) => {
                 missing.remove(&number);
                 backoff = BACKOFF_MIN;
-                let socket = is_relayed.then(|| socket_of(&stream).as_fd().try_clone_to_owned());
+                let closer = is_relayed.then(|| socket_of(&stream).closer());
                 relayed.remove(&number);
-                relayed.extend(socket.and_then(Result::ok).map(|socket| (number, socket)));
+                relayed.extend(closer.and_then(Result::ok).map(|closer| (number, closer)));
                 pass_to_shard(&local, peer.member, number, stream);
             }
             Err(error) => {
@@ -148,13 +142,8 @@ async fn keep_open(
 /// Passes a link to the shard that serves it.
 pub(crate) fn pass_to_shard(local: &LocalNode, peer: Member, link: u16, stream: PeerStream) {
     // On failure the shorter control timeout remains, which only drops the link sooner.
-    let _ = SockRef::from(socket_of(&stream)).set_tcp_user_timeout(Some(UNACKNOWLEDGED_MAX));
-    match into_parts(stream) {
-        Ok((socket, session)) => {
-            let session = session.map(Box::new);
-            let event = ControlEvent::Link { peer, link, socket, session };
-            local.shards.notify(ShardId::new(link % local.shards.count()), event);
-        }
-        Err(error) => tracing::warn!(%error, "could not pass a link to its shard"),
-    }
+    let _ = socket_of(&stream).set_unacknowledged_max(UNACKNOWLEDGED_MAX);
+    let (socket, session) = into_parts(stream);
+    let event = ControlEvent::Link { peer, link, socket, session: session.map(Box::new) };
+    local.shards.notify(ShardId::new(link % local.shards.count()), event);
 }

@@ -2,33 +2,34 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use hashbrown::HashMap;
-use openraft::Raft;
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 use velodrome_config::ClusterSecrets;
-use velodrome_process::clock::wall_ms;
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Change, Cluster, NodeInfo, NodeState};
 use velodrome_ring::replication::Member;
 use velodrome_ring::settings::Values;
 use velodrome_ring::vitals::ClusterVitals;
 
-use super::calls::Caller;
-use super::flags::{Durability, LoadedAof, boot_id};
+use super::flags::{Durability, LoadedAof};
 use super::handshake::{Hello, Process, Purpose};
+use super::lag::Lag;
+use super::membership::{Membership, Now, Setup};
 use super::message::{LeaderCommand, Request, Response};
+use super::participate::{Action, Event};
 use super::passwords::PeerPasswords;
 use super::peer::Peer;
+use super::platform::{Bug, DataDir, Platform};
 use super::probes::Probes;
+use super::raft::Raft;
+use super::raft::types::{Proposal, RaftNode};
 use super::raft_log::RaftLog;
 use super::secrets::Keys;
-use super::state_machine::{Proposal, RaftNode, StateMachine, Types};
+use super::state_machine::StateMachine;
 use super::unclean::UncleanFailovers;
 use super::{ControlConfig, Shards, election, recovery};
 use crate::event::ControlRequest;
@@ -49,16 +50,9 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 const UNCONFIRMED: &str =
     "no leader has confirmed the change, which may or may not be committed: try again";
 
-/// How long a slow disk sync or append extends the timeouts.
-const LAG_MEMORY: Duration = Duration::from_secs(10);
-/// Longer waits are failures, not slowness.
-const LAG_MAX: Duration = Duration::from_millis(1500);
-/// A timeout allows for this many slow steps: the leader and its followers sync one after the other,
-/// each behind other entries.
-const LAGS_PER_TIMEOUT: u32 = 6;
-
 pub(crate) struct LocalNode {
     pub(crate) config: ControlConfig,
+    pub(crate) platform: Arc<dyn Platform>,
     secrets: Mutex<ClusterSecrets>,
     pub(crate) process: Process,
     pub(crate) shards: Arc<dyn Shards>,
@@ -66,24 +60,15 @@ pub(crate) struct LocalNode {
     /// `RaftContext`.
     pub(crate) info: NodeInfo,
     discovered: Mutex<Discovered>,
-    context: Mutex<Option<RaftContext>>,
-    /// The id of the cluster for which this node has Raft state, or 0. Peers assume that a node
-    /// reporting 0 never votes again under its old Raft id, so this is set before the peer port is
-    /// served.
-    cluster: Mutex<u128>,
+    membership: Mutex<Membership<RaftContext>>,
+    /// The queue of the task that performs its actions.
+    actions: mpsc::UnboundedSender<Vec<Action>>,
     /// The latest state that has this node, or that of its Raft log after a restart.
     last_cluster: Mutex<Option<Arc<Cluster>>>,
     /// The state that the shards were sent last.
     shards_cluster: Mutex<Option<Arc<Cluster>>>,
     /// When the peer port was opened.
-    pub(crate) started_at: Instant,
-    pub(crate) callers: Mutex<Vec<Caller>>,
-    /// This process has erased its Raft state, because its cluster had removed it.
-    pub(crate) was_removed: AtomicBool,
-    /// Why this node has not joined or created a cluster yet.
-    pub(crate) waits_for: Mutex<Option<String>>,
-    /// The error with which this node stops, once it knows that its cluster is a second one.
-    pub(crate) second_cluster: watch::Sender<Option<String>>,
+    started_at: Instant,
     pub(crate) passwords: Mutex<PeerPasswords>,
     /// What this node reports of its `requirepass` and `aclfile`.
     pub(crate) user_records: Mutex<Values>,
@@ -94,8 +79,8 @@ pub(crate) struct LocalNode {
     pub(crate) loaded_aof: OnceLock<LoadedAof>,
     /// Held while this node's flags are committed.
     pub(crate) report_lock: tokio::sync::Mutex<()>,
-    peers: Mutex<HashMap<NodeId, Peer>>,
-    contacts: Mutex<HashMap<NodeId, Contact>>,
+    peers: Mutex<BTreeMap<NodeId, Peer>>,
+    contacts: Mutex<BTreeMap<NodeId, Contact>>,
     /// What each peer ran when this node last connected to it.
     builds: Mutex<BTreeMap<NodeId, Build>>,
     /// Raft ids that have announced a permanent shutdown. Known only to the leader.
@@ -110,18 +95,21 @@ pub(crate) struct LocalNode {
     pub(crate) leader_without_quorum: Mutex<Option<u64>>,
     /// When this process last started an election.
     campaigned: Mutex<Option<Instant>>,
-    /// The longest recent wait for a disk or a follower, and when it ended.
-    lag: Mutex<Option<(Duration, Instant)>>,
+    pub(crate) lag: Arc<Lag>,
     /// Orders SCRIPT FLUSH (write lock) after script loads (read lock), which SCRIPT LOAD commits
     /// in the background.
     pub(crate) script_load_lock: tokio::sync::RwLock<()>,
-    /// Notified once the shards have loaded their data.
-    pub(crate) is_loaded: Notify,
     /// Wakes the leader when gossip reports a change, or a node is sick.
     pub(crate) suspicion: Notify,
     pub(crate) probes: Mutex<Probes>,
     pub(crate) vitals: Mutex<Reports>,
     pub(crate) unclean_failovers: Mutex<UncleanFailovers>,
+}
+
+/// The queues of the control thread's main task.
+pub(crate) struct Queues {
+    pub(crate) requests: mpsc::Sender<ControlRequest>,
+    pub(crate) actions: mpsc::UnboundedSender<Vec<Action>>,
 }
 
 /// What this thread has observed about a peer.
@@ -133,6 +121,9 @@ struct Contact {
     last_seen: Option<Instant>,
     /// When it last sent a request as a member of this node's cluster, metrics included.
     heard_at: Option<Instant>,
+    /// When the latest request was sent that it has answered. The times above can be far later than its
+    /// messages, if those have waited in a socket while this process was suspended.
+    answered_at: Option<Instant>,
     /// Gossip considers it down.
     is_suspect: bool,
 }
@@ -141,7 +132,9 @@ struct Contact {
 #[derive(Default)]
 struct Discovered {
     /// The node that responded at each address.
-    nodes: HashMap<String, NodeId>,
+    nodes: BTreeMap<String, NodeId>,
+    /// The address that each member has last given as its own.
+    announced: BTreeMap<NodeId, String>,
     /// The host name under which `--peers` lists this node. Unlike its IP address, the name is
     /// stable.
     own_name: Option<String>,
@@ -153,11 +146,10 @@ struct Discovered {
 #[derive(Clone)]
 pub(crate) struct RaftContext {
     pub(crate) cluster: u128,
+    /// Until this process has been admitted, it has the incarnation of an earlier one.
     pub(crate) member: Member,
-    /// `member` is the incarnation of an earlier process, because this one has not been admitted yet.
-    pub(crate) is_rejoining: bool,
     pub(crate) raft_id: u64,
-    pub(crate) raft: Raft<Types>,
+    pub(crate) raft: Raft,
     pub(crate) machine: StateMachine,
     pub(crate) raft_log: RaftLog,
     /// The expected initial cluster size, if this node created the cluster.
@@ -165,32 +157,39 @@ pub(crate) struct RaftContext {
 }
 
 impl LocalNode {
+    /// `cluster` is that of the stored Raft log, or 0.
     pub(crate) fn new(
         config: ControlConfig,
+        platform: Arc<dyn Platform>,
         info: NodeInfo,
         shards: Arc<dyn Shards>,
-        requests: mpsc::Sender<ControlRequest>,
-    ) -> Result<LocalNode, String> {
-        Ok(LocalNode {
+        Queues { requests, actions }: Queues,
+        cluster: u128,
+    ) -> LocalNode {
+        let setup = Setup {
+            name: info.name.clone(),
+            node: info.member.node,
+            may_found: config.may_found(),
+            addresses: config.seed_addresses().to_vec(),
+            data_dir: config.data_dir.clone(),
+            random: platform.random(),
+        };
+        LocalNode {
             secrets: Mutex::new(config.secrets.clone()),
             passwords: Mutex::new(PeerPasswords::new(&config.users.get())),
             config,
-            process: Process { started_wall_ms: wall_ms(), random: random()? },
+            process: Process { started_wall_ms: platform.wall_ms(), random: platform.random() },
             shards,
             info,
             discovered: Mutex::default(),
-            context: Mutex::default(),
-            cluster: Mutex::default(),
+            membership: Mutex::new(Membership::new(setup, cluster)),
+            actions,
             last_cluster: Mutex::default(),
             shards_cluster: Mutex::default(),
             started_at: Instant::now(),
-            callers: Mutex::default(),
-            was_removed: AtomicBool::new(false),
-            waits_for: Mutex::default(),
-            second_cluster: watch::Sender::default(),
             user_records: Mutex::default(),
             lowest_durability: Mutex::new(Durability::Synced),
-            boot_id: boot_id(),
+            boot_id: platform.boot_id(),
             loaded_aof: OnceLock::new(),
             report_lock: tokio::sync::Mutex::default(),
             peers: Mutex::default(),
@@ -202,14 +201,18 @@ impl LocalNode {
             leader_seen: Mutex::default(),
             leader_without_quorum: Mutex::default(),
             campaigned: Mutex::default(),
-            lag: Mutex::default(),
+            lag: Arc::default(),
             script_load_lock: tokio::sync::RwLock::default(),
-            is_loaded: Notify::new(),
             suspicion: Notify::new(),
             probes: Mutex::default(),
             vitals: Mutex::default(),
             unclean_failovers: Mutex::default(),
-        })
+            platform,
+        }
+    }
+
+    pub(crate) fn data_dir(&self) -> Option<DataDir> {
+        self.config.data_dir.as_deref().map(|path| DataDir::new(self.platform.clone(), path))
     }
 
     pub(crate) fn node(&self) -> NodeId {
@@ -234,10 +237,8 @@ impl LocalNode {
     }
 
     pub(crate) fn nonce(&self) -> [u8; 16] {
-        let mut nonce = [0; 16];
-        // Cannot fail once the first random number was drawn.
-        let _ = getrandom::fill(&mut nonce);
-        nonce
+        (u128::from(self.platform.random()) << 64 | u128::from(self.platform.random()))
+            .to_le_bytes()
     }
 
     /// This node's details as advertised to peers, with the address at which they can reach it.
@@ -273,15 +274,26 @@ impl LocalNode {
         }
     }
 
-    /// Candidate addresses for a node that is no longer at `address`: those in `--peers` and
-    /// `--join` that are not known to belong to other nodes.
+    /// Records the address that a member gives as its own. A member that has moved needs a leader
+    /// to commit that, and must first be reachable to elect one, or to learn of it.
+    pub(crate) fn record_announcement(&self, node: NodeId, address: &str) {
+        if self.is_member(node) {
+            lock(&self.discovered).announced.insert(node, address.to_owned());
+        }
+    }
+
+    /// Candidate addresses for a node that is no longer at `address`: the one that it has announced,
+    /// and those in `--peers` and `--join` that are not known to belong to other nodes.
     pub(crate) fn other_addresses(&self, node: NodeId, address: &str) -> Vec<String> {
         let discovered = lock(&self.discovered);
         let may_belong_to_node = |other: &&String| {
             *other != address && discovered.nodes.get(*other).is_none_or(|it| *it == node)
         };
         let configured = self.config.peers.iter().chain(&self.config.join);
-        configured.filter(may_belong_to_node).cloned().collect()
+        let announced = discovered.announced.get(&node).filter(|it| *it != address);
+        let candidates: BTreeSet<_> =
+            configured.filter(may_belong_to_node).chain(announced).collect();
+        candidates.into_iter().cloned().collect()
     }
 
     /// The peer addresses of live members that could relay a connection to `node`. Empty if gossip
@@ -307,18 +319,20 @@ impl LocalNode {
 
     /// The handshake greeting that this node sends on a new peer connection.
     pub(crate) fn hello(&self, purpose: Purpose) -> Hello {
+        let membership = lock(&self.membership);
         Hello {
             name: self.info.name.clone(),
             node: self.node(),
             process: self.process,
-            cluster: *lock(&self.cluster),
+            cluster: membership.cluster_id(),
             purpose,
-            wall_ms: wall_ms(),
+            wall_ms: self.platform.wall_ms(),
             nonce: self.nonce(),
             features: Features::SUPPORTED,
             build: Build::own(),
             call: None,
             required: Features::REQUIRED,
+            founder: membership.founder(),
             knows_password: false,
         }
     }
@@ -333,25 +347,46 @@ impl LocalNode {
         lock(&self.builds).clone()
     }
 
-    pub(crate) fn context(&self) -> Option<RaftContext> {
-        lock(&self.context).clone()
-    }
-
-    pub(crate) fn set_context(&self, context: Option<RaftContext>) {
-        *lock(&self.context) = context;
-    }
-
-    /// Sets the id of this node's cluster, or 0 once its Raft state is erased.
-    pub(crate) fn set_cluster_id(&self, cluster: u128) {
-        *lock(&self.cluster) = cluster;
-        if cluster == 0 {
-            (*lock(&self.last_cluster), *lock(&self.shards_cluster)) = (None, None);
-            lock(&self.passwords).leave();
+    /// Reports an event to the membership's state machine. Its actions follow in another task.
+    pub(crate) fn step(&self, event: Event) {
+        let now = Now { uptime: self.started_at.elapsed(), wall_ms: self.platform.wall_ms() };
+        let actions = lock(&self.membership).step(now, event);
+        if !actions.is_empty() {
+            // It fails only while the node stops.
+            _ = self.actions.send(actions);
         }
     }
 
+    /// The id of the cluster for which this node has Raft state, or 0.
     pub(crate) fn cluster_id(&self) -> u128 {
-        *lock(&self.cluster)
+        lock(&self.membership).cluster_id()
+    }
+
+    /// Why this node has not joined or founded a cluster yet.
+    pub(crate) fn waits_for(&self) -> Option<String> {
+        lock(&self.membership).waits_for().map(str::to_owned)
+    }
+
+    #[cfg(any(test, feature = "simulation"))]
+    pub(crate) fn state_name(&self) -> &'static str {
+        lock(&self.membership).state_name()
+    }
+
+    /// The running Raft node, also of a restarted node that has not rejoined yet.
+    pub(crate) fn context(&self) -> Option<RaftContext> {
+        lock(&self.membership).raft().cloned()
+    }
+
+    /// The same, once the cluster has admitted this process.
+    pub(crate) fn member(&self) -> Option<RaftContext> {
+        let membership = lock(&self.membership);
+        membership.raft().filter(|_| membership.is_member()).cloned()
+    }
+
+    /// Drops what this node knows of the cluster whose Raft log it has erased.
+    pub(crate) fn forget_cluster(&self) {
+        (*lock(&self.last_cluster), *lock(&self.shards_cluster)) = (None, None);
+        lock(&self.passwords).leave();
     }
 
     pub(crate) fn last_cluster(&self) -> Option<Arc<Cluster>> {
@@ -386,7 +421,7 @@ impl LocalNode {
 
     /// Whether this node has a Raft log, even if Raft is not running on it.
     pub(crate) fn has_raft_state(&self) -> bool {
-        *lock(&self.cluster) != 0
+        self.cluster_id() != 0
     }
 
     /// The connection to another node.
@@ -420,6 +455,7 @@ impl LocalNode {
     pub(crate) fn retain_members(&self, is_member: impl Fn(NodeId) -> bool) {
         lock(&self.peers).retain(|&node, _| is_member(node));
         lock(&self.contacts).retain(|&node, _| is_member(node));
+        lock(&self.discovered).announced.retain(|&node, _| is_member(node));
         lock(&self.builds).retain(|&node, _| is_member(node));
         lock(&self.abandoned).retain(|&node| is_member(node));
     }
@@ -432,6 +468,16 @@ impl LocalNode {
     /// The resolved address of a node's peer port, if known.
     pub(crate) fn location(&self, node: NodeId) -> Option<SocketAddr> {
         lock(&self.contacts).get(&node)?.location
+    }
+
+    /// The other nodes that this one has reached, members or not.
+    pub(crate) fn located_peers(&self) -> Vec<RaftNode> {
+        let contacts = lock(&self.contacts);
+        let others = contacts.iter().filter(|(node, _)| **node != self.node());
+        let located = |(&node, contact): (&NodeId, &Contact)| {
+            Some(RaftNode { node, address: contact.location?.to_string() })
+        };
+        others.filter_map(located).collect()
     }
 
     /// Records that a node has just sent something.
@@ -449,6 +495,17 @@ impl LocalNode {
         lock(&self.contacts).get(&node)?.heard_at
     }
 
+    /// Records the response to a request of that time.
+    pub(crate) fn record_answer(&self, node: NodeId, sent_at: Instant) {
+        let mut contacts = lock(&self.contacts);
+        let answered_at = &mut contacts.entry(node).or_default().answered_at;
+        *answered_at = Some(sent_at).max(*answered_at);
+    }
+
+    pub(crate) fn answered_at(&self, node: NodeId) -> Option<Instant> {
+        lock(&self.contacts).get(&node)?.answered_at
+    }
+
     /// Records that a leader has sent entries or a heartbeat.
     pub(crate) fn leader_seen(&self) {
         *lock(&self.leader_seen) = Some(Instant::now());
@@ -464,40 +521,27 @@ impl LocalNode {
         *lock(&self.campaigned) = Some(Instant::now());
     }
 
-    /// Records how long Raft has waited for this node's disk, or for a follower.
-    pub(crate) fn record_lag(&self, lag: Duration) {
-        if (self.lag()..LAG_MAX).contains(&lag) {
-            *lock(&self.lag) = Some((lag, Instant::now()));
-        }
-    }
-
-    fn lag(&self) -> Duration {
-        lock(&self.lag)
-            .filter(|(_, at)| at.elapsed() < LAG_MEMORY)
-            .map_or(Duration::ZERO, |(lag, _)| lag)
-    }
-
-    /// Extends the timeout of something that waits for Raft, while disks or the network are slow.
-    pub(crate) fn extend(&self, timeout: Duration) -> Duration {
-        timeout + self.lag() * LAGS_PER_TIMEOUT
-    }
-
     /// Whether this node has had a live leader during the last `within`. Raft itself keeps
     /// reporting the last known leader indefinitely.
     pub(crate) fn has_leader(&self, context: &RaftContext, within: Duration) -> bool {
-        let within = self.extend(within);
-        let metrics = context.raft.metrics();
-        let metrics = metrics.borrow();
-        if metrics.current_leader == Some(context.raft_id) && !self.abdicates() {
-            return match metrics.millis_since_quorum_ack {
-                Some(since_quorum_ms) => u128::from(since_quorum_ms) < within.as_millis(),
-                // Either it has just been elected, or it led before its restart and Raft has resumed
-                // that term without asking any other node.
+        if self.platform.is_planted(Bug::RestoredLeader)
+            && context.raft.vote().leader_id.node_id == context.raft_id
+            && lock(&self.campaigned).is_none()
+            && self.member().is_none()
+        {
+            return true;
+        }
+        let within = self.lag.extend(within);
+        let leader = context.raft.leader_id();
+        if leader == Some(context.raft_id) && !self.abdicates() {
+            return match context.raft.since_quorum() {
+                Some(silence) => silence < within,
+                // It has just been elected.
                 None => lock(&self.campaigned).is_some_and(|at| at.elapsed() < election::PATIENCE),
             };
         }
         lock(&self.leader_seen).is_some_and(|leader_seen| leader_seen.elapsed() < within)
-            && lock(&self.leader_without_quorum).is_none_or(|it| Some(it) != metrics.current_leader)
+            && lock(&self.leader_without_quorum).is_none_or(|it| Some(it) != leader)
     }
 
     pub(crate) fn vitals(&self) -> Arc<ClusterVitals> {
@@ -572,7 +616,7 @@ impl LocalNode {
         change: Change,
     ) -> Result<u64, String> {
         let (since, mut failure) = (Instant::now(), NO_LEADER);
-        while since.elapsed() < self.extend(RETRY_TIME) {
+        while since.elapsed() < self.lag.extend(RETRY_TIME) {
             // A leader without a quorum would keep the entry, and might commit it much later.
             if self.has_leader(context, recovery::LEADER_TIMEOUT) {
                 match self.send_to_leader(LeaderCommand::Apply(change.clone()), false).await {
@@ -595,9 +639,12 @@ impl LocalNode {
         command: LeaderCommand,
         forwarded: bool,
     ) -> Response {
+        if let LeaderCommand::Join { info, .. } = &command {
+            self.record_announcement(info.member.node, &info.peer_address);
+        }
         let failed = |reason: &str| Response::Failed(reason.to_owned());
         let Some(context) = self.context() else { return failed("this node has not joined yet") };
-        let Some((leader, leader_node)) = context.leader() else { return failed(NO_LEADER) };
+        let Some((leader, leader_node)) = context.raft.leader() else { return failed(NO_LEADER) };
         if leader == context.raft_id {
             let executed = super::leader::execute(self, &context, command).await;
             return executed.unwrap_or_else(Response::Failed);
@@ -607,40 +654,23 @@ impl LocalNode {
         }
         let request = Request::ToLeader { command, forwarded: true };
         let peer = self.peer(leader_node.node, &leader_node.address);
-        let mut metrics = context.raft.server_metrics();
         tokio::select! {
             response = peer.call(request) => response.unwrap_or_else(|error| {
                 Response::Failed(format!("the leader cannot be reached: {error}"))
             }),
-            () = tokio::time::sleep(self.extend(COMMIT_TIMEOUT)) => failed("the leader is not responding"),
+            () = tokio::time::sleep(self.lag.extend(COMMIT_TIMEOUT)) => failed("the leader is not responding"),
             // Fail early: waiting on a stalled leader would delay proposals that the new one needs.
-            _ = metrics.wait_for(|metrics| metrics.current_leader != Some(leader)) => {
-                failed("the leader has just changed")
-            }
+            () = context.raft.wait_until_deposed(leader) => failed("the leader has just changed"),
         }
     }
 }
 
 impl RaftContext {
-    /// The leader, as far as this node knows.
-    pub(crate) fn leader(&self) -> Option<(u64, RaftNode)> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
-        let leader = metrics.current_leader?;
-        let node = metrics.membership_config.membership().get_node(&leader)?;
-        Some((leader, node.clone()))
-    }
-
     /// Commits an entry, if this node is the leader. Returns its index.
     pub(crate) async fn write(&self, local: &LocalNode, proposal: Proposal) -> Result<u64, String> {
-        let written = timeout(local.extend(COMMIT_TIMEOUT), self.raft.client_write(proposal)).await;
+        let written = timeout(local.lag.extend(COMMIT_TIMEOUT), self.raft.write(proposal)).await;
         let timed_out = "too few nodes are reachable: the change may or may not be committed";
-        let deposed = "the leader has changed: the change may or may not be committed; try again";
-        match written.or(Err(timed_out))? {
-            Ok(response) => Ok(response.log_id.index),
-            Err(error) if error.forward_to_leader().is_some() => Err(deposed.to_owned()),
-            Err(error) => Err(error.to_string()),
-        }
+        written.or(Err(timed_out))?
     }
 
     /// Commits these changes in order, up to the first failure.
@@ -666,8 +696,4 @@ fn is_hostname(address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let is_ip = host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
     !is_ip && !host.eq_ignore_ascii_case("localhost")
-}
-
-pub(crate) fn random() -> Result<u64, String> {
-    getrandom::u64().map_err(|error| format!("the system random number generator failed: {error}"))
 }

@@ -4,11 +4,6 @@
 use std::convert::Infallible;
 use std::io;
 
-use openraft::LogId;
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
-    VoteRequest, VoteResponse,
-};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -19,7 +14,9 @@ use velodrome_ring::settings::Values;
 use velodrome_ring::vitals::Vitals;
 
 use super::handshake::Process;
-use super::state_machine::Types;
+use super::raft::types::{
+    AppendEntriesResponse, InstallSnapshotResponse, LogId, Rpc, SnapshotMismatch, VoteResponse,
+};
 
 /// Why some bytes are no message.
 pub(crate) type Undecodable = postcard::DeserializerError<postcard::UnexpectedEnd, Infallible>;
@@ -65,14 +62,6 @@ pub(crate) enum Request {
     CrossGroup,
 }
 
-/// A message of the Raft protocol.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Rpc {
-    Append(AppendEntriesRequest<Types>),
-    Vote(VoteRequest<u64>),
-    Snapshot(InstallSnapshotRequest<Types>),
-}
-
 /// A command that only the leader can execute.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum LeaderCommand {
@@ -89,11 +78,11 @@ pub(crate) enum LeaderCommand {
 /// The response to a `Request`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Response {
-    Append(AppendEntriesResponse<u64>),
-    Vote(VoteResponse<u64>),
-    Snapshot(InstallSnapshotResponse<u64>),
+    Append(AppendEntriesResponse),
+    Vote(VoteResponse),
+    Snapshot(InstallSnapshotResponse),
     /// The sender must restart the snapshot transfer.
-    SnapshotMismatch(openraft::error::SnapshotMismatch),
+    SnapshotMismatch(SnapshotMismatch),
     /// The request succeeded.
     Done,
     /// The node has joined.
@@ -106,7 +95,7 @@ pub(crate) enum Response {
     NameTaken,
     /// Response to `Request::State`.
     State {
-        last_log: Option<LogId<u64>>,
+        last_log: Option<LogId>,
         has_leader: bool,
         knows_requester: bool,
     },

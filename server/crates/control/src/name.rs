@@ -11,7 +11,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::net::lookup_host;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use velodrome_ring::NodeId;
@@ -20,6 +19,7 @@ use velodrome_ring::cluster::Layout;
 use super::handshake::{Hello, Purpose};
 use super::local::LocalNode;
 use super::peer::connect;
+use super::platform::{DataDir, Platform};
 use super::raft_log::RaftLog;
 use super::state_machine::StateMachine;
 
@@ -34,13 +34,19 @@ const PEERS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// `others` are those in `--peers` and `--join`. `None` if the address cannot be determined.
 #[must_use]
 pub fn default_name(
+    platform: &Arc<dyn Platform>,
     data_dir: Option<&Path>,
     bind: &[IpAddr],
     peer_port: u16,
     others: &[String],
 ) -> Option<String> {
-    let stored = data_dir.and_then(|it| stored_name(it).or_else(|| name_before_leaving(it)));
+    let stored = data_dir.and_then(|path| stored_name(&DataDir::new(platform.clone(), path)));
     stored.or_else(|| Some(name_of(&own_address(bind, peer_port, others)?)))
+}
+
+/// The name of the node that has used this directory.
+fn stored_name(directory: &DataDir) -> Option<String> {
+    name_in_raft_log(directory).or_else(|| name_before_leaving(directory))
 }
 
 /// Whether a node must give up its name to another. One with Raft state keeps it, and of two
@@ -84,7 +90,7 @@ async fn greet_peers(local: &Arc<LocalNode>) -> Vec<(String, Hello)> {
         let (local, address) = (local.clone(), address.clone());
         async move {
             let (_, hello) = connect(&local, &address, local.hello(Purpose::Control)).await.ok()?;
-            let resolved = lookup_host(&address).await.ok()?.next()?;
+            let resolved = local.platform.resolve(&address).await.ok()?;
             // What `own_address` returns there, if that node binds like this one.
             let is_wildcard = local.config.listen.iter().any(IpAddr::is_unspecified);
             let derived = match is_wildcard && !resolved.ip().is_loopback() {
@@ -109,12 +115,12 @@ fn name_of(address: &str) -> String {
     format!("{:08x}", NodeId::of_name(address).0 as u32)
 }
 
-fn name_before_leaving(directory: &Path) -> Option<String> {
-    let text = std::fs::read_to_string(directory.join(LEFT_MARKER)).ok()?;
+fn name_before_leaving(directory: &DataDir) -> Option<String> {
+    let text = String::from_utf8(directory.read(LEFT_MARKER).ok()??).ok()?;
     Some(text.trim().to_owned()).filter(|name| !name.is_empty())
 }
 
-fn stored_name(directory: &Path) -> Option<String> {
+fn name_in_raft_log(directory: &DataDir) -> Option<String> {
     let raft_log = RaftLog::read(directory).ok()??;
     let (owner, unused) = (raft_log.owner(), Layout { copies: 1, virtual_nodes: 1 });
     let cluster = StateMachine::new(unused, raft_log).ok()?.latest();
@@ -151,6 +157,11 @@ fn source_ip(to: SocketAddr) -> Option<IpAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::platform::System;
+
+    fn system() -> Arc<dyn Platform> {
+        Arc::new(System)
+    }
 
     #[test]
     fn an_empty_node_takes_the_name_that_is_left_over() {
@@ -170,14 +181,15 @@ mod tests {
     fn a_node_that_has_left_keeps_its_name_at_another_address() {
         let directory = tempfile::tempdir().unwrap();
         std::fs::write(directory.path().join(LEFT_MARKER), "a").unwrap();
-        let name = default_name(Some(directory.path()), &[[127, 0, 0, 1].into()], 7946, &[]);
+        let name =
+            default_name(&system(), Some(directory.path()), &[[127, 0, 0, 1].into()], 7946, &[]);
         assert_eq!(name.as_deref(), Some("a"));
     }
 
     #[test]
     fn the_name_depends_on_the_address_alone() {
         let name = |ip: &str, port, peer: &str| {
-            default_name(None, &[ip.parse().unwrap()], port, &[peer.to_owned()]).unwrap()
+            default_name(&system(), None, &[ip.parse().unwrap()], port, &[peer.to_owned()]).unwrap()
         };
         let first = name("127.0.0.1", 7946, "127.0.0.1:7946");
         assert_eq!(first, name("127.0.0.1", 7946, "127.0.0.1:7947"));

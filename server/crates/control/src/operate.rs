@@ -12,8 +12,9 @@ use velodrome_ring::indexes::IndexEdit;
 use velodrome_ring::programs::ProgramEdit;
 use velodrome_ring::replication::Member;
 
-use super::local::{LocalNode, RaftContext, lock};
+use super::local::{LocalNode, RaftContext};
 use super::message::Request;
+use super::platform::Bug;
 use super::{capacity, catch_up, recovery, settings, users, vitals};
 use crate::event::Operation;
 use crate::status::{MAJORITY_LOSS, RaftStatus, WAITING, leave_plan, status, with_unreachable};
@@ -37,28 +38,29 @@ pub(crate) async fn run(
     local: &Arc<LocalNode>,
     operation: Operation,
 ) -> Result<SimpleReply, String> {
-    let context = wait_for_raft(local).await.ok_or_else(|| match &*lock(&local.waits_for) {
+    let context = wait_for_raft(local).await.ok_or_else(|| match local.waits_for() {
         Some(reason) if operation == Operation::Status => format!("{reason}; {WAITING}"),
         _ => WAITING.to_owned(),
     })?;
-    let unresponsive = match operation == Operation::Status && !context.is_rejoining {
+    let is_rejoining = local.member().is_none();
+    let unresponsive = match operation == Operation::Status && !is_rejoining {
         true => vitals::refresh(local, &context).await,
         false => BTreeSet::new(),
     };
-    let cluster = match context.is_rejoining {
+    let cluster = match is_rejoining {
         true => context.machine.latest(),
         false => context.machine.cluster(),
     };
     let has_leader = local.has_leader(&context, recovery::LEADER_TIMEOUT);
     let text = match operation {
         Operation::Status => {
-            let leader = context.leader().filter(|_| has_leader);
+            let leader = context.raft.leader().filter(|_| has_leader);
             let is_running = |node: &NodeId| {
                 let heard_at = local.heard_at(*node);
                 !has_leader && heard_at.is_some_and(|at| at.elapsed() < recovery::LEADER_TIMEOUT)
             };
             let raft_status = RaftStatus {
-                term: context.raft.metrics().borrow().current_term,
+                term: context.raft.vote().leader_id.term,
                 leader: leader.map(|(_, at)| at.node),
                 voters: context.machine.voters(),
                 builds: local.builds(),
@@ -66,7 +68,7 @@ pub(crate) async fn run(
                 unresponsive,
                 running: cluster.nodes.keys().copied().filter(is_running).collect(),
             };
-            let shown = match context.is_rejoining {
+            let shown = match is_rejoining {
                 true => as_seen_before_rejoining(local, &cluster).await,
                 false => with_unreachable(&cluster, &local.unreachable_nodes(&context)),
             };
@@ -102,6 +104,9 @@ pub(crate) async fn run(
             }
             commit(local, &context, Change::Stay(node.info.member.node)).await?;
             format!("node {} stays, and gets its groups back", node.info.name)
+        }
+        Operation::Forget { .. } if is_rejoining && local.platform.is_planted(Bug::LateForget) => {
+            return Err(WAITING.to_owned());
         }
         Operation::Forget { node } => {
             let state = find_node(&cluster, &node)?;

@@ -1,24 +1,22 @@
 //! The RPC client for another node's control thread.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use hashbrown::HashMap;
-use socket2::SockRef;
 use tokio::io::BufReader;
-use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 use velodrome_ring::NodeId;
 use velodrome_tls::peers;
-use velodrome_tls::peers::PeerStream;
 
 use super::calls::{self, CALL_INTERVAL};
 use super::handshake::{self, HandshakeError, Hello, Purpose};
 use super::local::{LocalNode, lock};
 use super::message::{self, Request, Response};
+use super::platform::{PeerStream, Socket};
 use super::reach::{HEAD_START, PeerConnection, reach};
 
 /// Maximum requests queued for one node. Further ones fail.
@@ -28,8 +26,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The TCP user timeout: how long sent bytes may stay unacknowledged before the connection counts
 /// as broken and another route is tried.
 const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(1);
-/// `TCP_NOTSENT_LOWAT`: limits the unsent bytes in the kernel, which delay everything behind them.
-const UNSENT_BYTES_MAX: u32 = 128 << 10;
 /// The delay before reconnecting after a failure.
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 /// How long a relayed connection is used before a direct one is tried again.
@@ -49,8 +45,8 @@ struct Call {
     response_tx: oneshot::Sender<Response>,
 }
 
-/// Requests that await their responses, by id.
-type PendingCalls = Arc<Mutex<HashMap<u64, oneshot::Sender<Response>>>>;
+/// Requests that await their responses, by id, and when they were sent.
+type PendingCalls = Arc<Mutex<BTreeMap<u64, (oneshot::Sender<Response>, Instant)>>>;
 
 impl Peer {
     pub(crate) fn new(local: Arc<LocalNode>, node: NodeId, address: String) -> Peer {
@@ -81,8 +77,8 @@ pub(crate) async fn connect(
     own: Hello,
 ) -> Result<(PeerStream, Hello), HandshakeError> {
     let handshake = async {
-        let stream = TcpStream::connect(address).await?;
-        let (location, source) = (stream.peer_addr()?, stream.local_addr()?);
+        let stream = local.platform.connect(address).await?;
+        let (location, source) = (stream.peer_address()?, stream.local_address()?);
         let (stream, other) = authenticate(local, stream, own).await?;
         local.set_location(other.node, location);
         local.record_discovery(address, &other, source.ip());
@@ -95,10 +91,10 @@ pub(crate) async fn connect(
 /// Performs the TLS and cluster handshakes on a new connection.
 pub(crate) async fn authenticate(
     local: &LocalNode,
-    stream: TcpStream,
+    stream: Box<dyn Socket>,
     own: Hello,
 ) -> Result<(PeerStream, Hello), HandshakeError> {
-    configure_socket(&stream)?;
+    configure_socket(&*stream)?;
     let mut stream = peers::connect(stream, local.config.certificates.as_deref()).await?;
     let other = handshake::initiate(&mut stream, local, &own).await?;
     local.record_build(&other);
@@ -106,12 +102,10 @@ pub(crate) async fn authenticate(
 }
 
 /// Sets the socket options for all connections between nodes.
-pub(crate) fn configure_socket(stream: &TcpStream) -> io::Result<()> {
-    stream.set_nodelay(true)?;
-    SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
+pub(crate) fn configure_socket(stream: &dyn Socket) -> io::Result<()> {
     // Without this, TCP's retransmission backoff makes a connection that was partitioned for 10 s
     // take as long again to recover.
-    SockRef::from(stream).set_tcp_user_timeout(Some(UNACKNOWLEDGED_MAX))
+    stream.set_unacknowledged_max(UNACKNOWLEDGED_MAX)
 }
 
 /// The task behind a `Peer`: connects on demand, sends its RPC requests, and reconnects after
@@ -183,9 +177,11 @@ async fn run_connection(
                 ) {
                     local.record_contact(node);
                 }
-                let requester = lock(&pending).remove(&id);
                 // The requester is gone if the request timed out.
-                requester.map(|requester| requester.send(response));
+                if let Some((requester, sent_at)) = lock(&pending).remove(&id) {
+                    local.record_answer(node, sent_at);
+                    _ = requester.send(response);
+                }
             }
         }
     });
@@ -198,8 +194,8 @@ async fn run_connection(
             },
         };
         let Some(Call { request, response_tx }) = next else { break };
-        lock(&pending).retain(|_, requester| !requester.is_closed());
-        lock(&pending).insert(id, response_tx);
+        lock(&pending).retain(|_, (requester, _)| !requester.is_closed());
+        lock(&pending).insert(id, (response_tx, Instant::now()));
         if let Err(error) = message::send(&mut outgoing, id, request).await {
             tracing::debug!(%error, "a request could not be sent");
             break;

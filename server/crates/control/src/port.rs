@@ -4,18 +4,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::BufReader;
-use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Mutex, OwnedSemaphorePermit as Permit, Semaphore};
 use tokio::time::timeout;
 use velodrome_ring::NodeId;
 use velodrome_tls::peers;
-use velodrome_tls::peers::PeerStream;
 
 use super::handshake::{self, HandshakeError, Hello, Purpose};
-use super::local::LocalNode;
+use super::local::{LocalNode, RaftContext};
 use super::message::{self, Request, Response};
+use super::participate::Event;
 use super::peer::configure_socket;
-use super::{calls, links, raft, recovery, relay, settings};
+use super::platform::{Listener, PeerStream, Socket};
+use super::raft::types::{Rpc, VoteResponse};
+use super::vitals::is_raft_hung;
+use super::{calls, links, recovery, relay, settings};
 use crate::event::ControlRequest;
 
 /// Maximum connections that are in their handshake or carry requests. Further ones are closed.
@@ -28,11 +30,11 @@ const REQUESTS_MAX: usize = 64;
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Accepts connections until the task is cancelled.
-pub(crate) async fn serve(local: Arc<LocalNode>, listener: TcpListener) {
+pub(crate) async fn serve(local: Arc<LocalNode>, mut listener: Box<dyn Listener>) {
     let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         match listener.accept().await {
-            Ok((stream, _)) => {
+            Ok(stream) => {
                 let Ok(permit) = connections.clone().try_acquire_owned() else { continue };
                 tokio::spawn(handle_connection(local.clone(), stream, permit));
             }
@@ -44,12 +46,9 @@ pub(crate) async fn serve(local: Arc<LocalNode>, listener: TcpListener) {
     }
 }
 
-async fn handle_connection(local: Arc<LocalNode>, stream: TcpStream, _permit: Permit) {
-    let from = stream.peer_addr().map_or_else(|_| "?".to_owned(), |from| from.to_string());
-    let mut first = [0];
-    if matches!(timeout(HANDSHAKE_TIMEOUT, stream.peek(&mut first)).await, Ok(Ok(1)))
-        && first[0] == relay::MARK
-    {
+async fn handle_connection(local: Arc<LocalNode>, mut stream: Box<dyn Socket>, _permit: Permit) {
+    let from = stream.peer_address().map_or_else(|_| "?".to_owned(), |from| from.to_string());
+    if timeout(HANDSHAKE_TIMEOUT, stream.peek_byte()).await == Ok(Some(relay::MARK)) {
         if let Err(error) = relay::serve(&local, stream).await {
             tracing::debug!(from, %error, "relay failed");
         }
@@ -57,10 +56,10 @@ async fn handle_connection(local: Arc<LocalNode>, stream: TcpStream, _permit: Pe
     }
     let own = local.hello(Purpose::Control);
     let handshake = async {
-        configure_socket(&stream)?;
+        configure_socket(&*stream)?;
         let mut stream = peers::accept(stream, local.config.certificates.as_deref()).await?;
         let authorise = |other: &Hello| {
-            calls::receive(&local, &own, other);
+            calls::receive(&local, other);
             authorise(&local, other)
         };
         let other = handshake::reply(&mut stream, &local, &own, authorise).await?;
@@ -84,7 +83,7 @@ async fn handle_connection(local: Arc<LocalNode>, stream: TcpStream, _permit: Pe
 /// Accepts a link only between the current incarnations of two members.
 fn authorise(local: &LocalNode, other: &Hello) -> Result<(), HandshakeError> {
     let Purpose::Link { from, to, .. } = other.purpose else { return Ok(()) };
-    let context = local.context().filter(|it| it.member == to && !it.is_rejoining);
+    let context = local.member().filter(|it| it.member == to);
     let is_known = context.and(local.shards_cluster()).is_some_and(|it| it.is_member(from));
     if is_known && from.node == other.node { Ok(()) } else { Err(HandshakeError::UnknownMember) }
 }
@@ -104,7 +103,7 @@ async fn serve_requests(local: &Arc<LocalNode>, other: &Hello, stream: PeerStrea
             return;
         }
         if cluster == 0 {
-            calls::renew(local, &other.name);
+            local.step(Event::Heard { name: other.name.clone() });
         }
         local.record_heard(node);
         if !matches!(request, Request::Metrics(_) | Request::Vitals(..)) {
@@ -125,7 +124,7 @@ async fn handle_request(local: &Arc<LocalNode>, sender: NodeId, request: Request
     match request {
         Request::Raft { cluster, to, rpc } => match local.context() {
             Some(context) if context.cluster == cluster && context.raft_id == to => {
-                raft::handle_rpc(local, &context, sender, rpc).await
+                handle_rpc(local, &context, sender, rpc).await
             }
             _ => Response::Failed("the node's Raft id has changed".to_owned()),
         },
@@ -162,5 +161,36 @@ async fn handle_request(local: &Arc<LocalNode>, sender: NodeId, request: Request
             let _ = local.requests.try_send(ControlRequest::LinkLost { peer: from, link });
             Response::Done
         }
+    }
+}
+
+/// Passes a request to Raft, unless Raft would wrongly accept it.
+pub(crate) async fn handle_rpc(
+    local: &LocalNode,
+    context: &RaftContext,
+    sender: NodeId,
+    rpc: Rpc,
+) -> Response {
+    let leader = context.raft.leader();
+    let leader = leader.filter(|_| local.has_leader(context, recovery::LEADER_TIMEOUT));
+    let is_member = || context.raft.membership().nodes.values().any(|it| it.node == sender);
+    // A majority that was forgotten can still elect a leader, whose log contradicts this one.
+    if leader.is_some() && !is_member() {
+        return Response::Failed("the sender is not a member".to_owned());
+    }
+    if !matches!(rpc, Rpc::Vote(_)) {
+        local.leader_seen();
+    }
+    let is_leader = leader.is_some_and(|(raft_id, _)| raft_id == context.raft_id);
+    match rpc {
+        // They would pile up, and block the connection.
+        _ if is_raft_hung(local, context) => Response::Failed("the node's disk hangs".to_owned()),
+        // Raft's own lease is too short for slow disks.
+        Rpc::Vote(_) if is_leader && !local.abdicates() => Response::Vote(VoteResponse {
+            vote: context.raft.vote(),
+            vote_granted: false,
+            last_log_id: context.raft_log.last(),
+        }),
+        rpc => context.raft.handle(rpc).await,
     }
 }

@@ -12,6 +12,8 @@ use serde::{Deserialize, Serialize};
 use velodrome_ring::NodeId;
 use velodrome_ring::replication::Member;
 
+use crate::platform::Platform;
+
 /// The time between two rounds of probes.
 pub(crate) const INTERVAL: Duration = Duration::from_millis(100);
 const PROBES_PER_ROUND: usize = 2;
@@ -160,9 +162,8 @@ impl Path {
 }
 
 impl Now {
-    pub(crate) fn read() -> Now {
-        use velodrome_process::clock::{boot_ns, wall_ms};
-        Now { boot_us: boot_ns() / 1000, wall_ms: wall_ms() }
+    pub(crate) fn read(platform: &dyn Platform) -> Now {
+        Now { boot_us: platform.boot_ns() / 1000, wall_ms: platform.wall_ms() }
     }
 }
 

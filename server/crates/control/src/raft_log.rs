@@ -2,25 +2,21 @@
 //! data directory.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Debug;
-use std::io::{self, Cursor};
+use std::io;
 use std::ops::RangeBounds;
-use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
-use openraft::{
-    CommittedLeaderId, Entry, EntryPayload, LogId, Membership, RaftLogReader, Snapshot,
-    SnapshotMeta, StorageError, StorageIOError, Vote,
-};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use velodrome_ring::NodeId;
 
 use super::journal::{self, Done, Journal, WriteOp};
 use super::local::lock;
-use super::state_machine::{RaftNode, Types};
+use super::platform::DataDir;
+use super::raft::types::{
+    Entry, LogId, Payload, RaftMembership, RaftNode, Snapshot, SnapshotMeta, Vote,
+};
 
 /// The file is compacted when it exceeds both this size and twice its size after the last
 /// compaction.
@@ -33,12 +29,14 @@ pub(crate) struct RaftLog(Arc<Mutex<RaftStorage>>);
 #[derive(Default)]
 struct RaftStorage {
     owner: Owner,
-    vote: Option<Vote<u64>>,
-    committed: Option<LogId<u64>>,
+    vote: Option<Vote>,
+    /// Not persisted: the leader sends it again after a restart. Until then, the node goes by
+    /// `StateMachine::latest`.
+    committed: Option<LogId>,
     /// The last entry that was dropped because a snapshot includes it.
-    purged: Option<LogId<u64>>,
-    entries: BTreeMap<u64, Entry<Types>>,
-    snapshot: Option<Snapshot<Types>>,
+    purged: Option<LogId>,
+    entries: BTreeMap<u64, Entry>,
+    snapshot: Option<Snapshot>,
     journal: Option<Journal>,
     /// The current size of the file.
     file_bytes: usize,
@@ -57,25 +55,25 @@ pub(crate) struct Owner {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Record {
     Owner(Owner),
-    Vote(Vote<u64>),
-    Entry(Entry<Types>),
+    Vote(Vote),
+    Entry(Entry),
     /// The entries from this index on were removed.
     Truncated(u64),
     /// The entries up to and including this one were removed.
-    Purged(LogId<u64>),
-    Snapshot(SnapshotMeta<u64, RaftNode>, Vec<u8>),
+    Purged(LogId),
+    Snapshot(SnapshotMeta, Vec<u8>),
 }
 
 impl RaftLog {
     /// An empty Raft log for a node that has just been assigned its Raft id.
-    pub(crate) fn create(owner: Owner, directory: Option<&Path>) -> io::Result<RaftLog> {
+    pub(crate) fn create(owner: Owner, directory: Option<&DataDir>) -> io::Result<RaftLog> {
         let mut store = RaftStorage { owner, ..RaftStorage::default() };
         store.open(directory)?;
         Ok(RaftLog(Arc::new(Mutex::new(store))))
     }
 
     /// Loads the Raft log of `node` from its data directory.
-    pub(crate) fn load(node: NodeId, directory: &Path) -> io::Result<Option<RaftLog>> {
+    pub(crate) fn load(node: NodeId, directory: &DataDir) -> io::Result<Option<RaftLog>> {
         let found = RaftLog::read(directory)?.filter(|it| it.owner().node == node);
         if let Some(raft_log) = &found {
             lock(&raft_log.0).open(Some(directory))?;
@@ -84,7 +82,7 @@ impl RaftLog {
     }
 
     /// Reads the Raft log of any node. Changes to the result do not reach the file.
-    pub(crate) fn read(directory: &Path) -> io::Result<Option<RaftLog>> {
+    pub(crate) fn read(directory: &DataDir) -> io::Result<Option<RaftLog>> {
         let Some(records) = journal::read::<Record>(directory)? else { return Ok(None) };
         let mut store = RaftStorage::default();
         records.into_iter().for_each(|record| store.apply(record));
@@ -95,11 +93,15 @@ impl RaftLog {
         lock(&self.0).owner
     }
 
-    /// Deletes the file. This Raft id is never used again.
-    pub(crate) fn erase(&self) {
-        if let Some(journal) = lock(&self.0).journal.take() {
-            journal.submit(WriteOp::Erase);
+    /// Deletes the file. The result is ready when no restart can find this Raft id again.
+    pub(crate) fn erase(&self) -> impl Future<Output = io::Result<()>> + use<> {
+        let (done, erased) = completion();
+        let journal = lock(&self.0).journal.take();
+        match journal {
+            Some(journal) => journal.submit(WriteOp::Erase(done)),
+            None => done(Ok(())),
         }
+        erased
     }
 
     /// The slowest write to the file since the last call, in microseconds.
@@ -113,13 +115,50 @@ impl RaftLog {
     }
 
     /// The id of the last entry.
-    pub(crate) fn last(&self) -> Option<LogId<u64>> {
+    pub(crate) fn last(&self) -> Option<LogId> {
         lock(&self.0).last()
     }
 
-    /// The entries from this index on, whether or not they are committed.
-    pub(crate) fn entries_from(&self, index: u64) -> Vec<Entry<Types>> {
-        lock(&self.0).entries.range(index..).map(|(_, entry)| entry.clone()).collect()
+    /// The id of the last entry that was dropped because a snapshot includes it.
+    pub(crate) fn purged(&self) -> Option<LogId> {
+        lock(&self.0).purged
+    }
+
+    /// The entries with these indexes, whether or not they are committed or durable.
+    pub(crate) fn entries(&self, indexes: impl RangeBounds<u64>) -> Vec<Entry> {
+        lock(&self.0).entries.range(indexes).map(|(_, entry)| entry.clone()).collect()
+    }
+
+    /// Adds entries at once. `done` is called when they are durable.
+    pub(crate) fn append(&self, entries: impl Iterator<Item = Entry>, done: Done) {
+        lock(&self.0).write(entries.map(Record::Entry).collect(), Some(done));
+    }
+
+    /// Removes the entries from this index on.
+    pub(crate) fn truncate(&self, from: u64) {
+        lock(&self.0).write(vec![Record::Truncated(from)], None);
+    }
+
+    /// Removes the entries up to and including this one.
+    pub(crate) fn purge(&self, last: LogId) {
+        lock(&self.0).write(vec![Record::Purged(last)], None);
+    }
+
+    pub(crate) fn committed(&self) -> Option<LogId> {
+        lock(&self.0).committed
+    }
+
+    pub(crate) fn set_committed(&self, committed: Option<LogId>) {
+        lock(&self.0).committed = committed;
+    }
+
+    pub(crate) fn vote(&self) -> Option<Vote> {
+        lock(&self.0).vote
+    }
+
+    /// Stores a vote at once. The result is ready when it is durable.
+    pub(crate) fn save_vote(&self, vote: Vote) -> impl Future<Output = io::Result<()>> + use<> {
+        self.write_durably(Record::Vote(vote))
     }
 
     /// Makes this node the only voter without the agreement of a majority. Use only when the quorum
@@ -132,37 +171,34 @@ impl RaftLog {
         // A new term distinguishes this entry from any that a lost node may have had at the same
         // index.
         let term = voted.max(last.leader_id.term) + 1;
-        let log_id = LogId::new(CommittedLeaderId::new(term, raft_id), last.index + 1);
-        let membership = Membership::new(vec![BTreeSet::from([raft_id])], nodes);
-        let entry = Entry { log_id, payload: EntryPayload::Membership(membership) };
-        store.write(vec![Record::Vote(Vote::new(term, raft_id)), Record::Entry(entry)], None);
+        let vote = Vote::new(term, raft_id);
+        let log_id = LogId { leader_id: vote.leader_id, index: last.index + 1 };
+        let membership = RaftMembership { configs: vec![BTreeSet::from([raft_id])], nodes };
+        let entry = Entry { log_id, payload: Payload::Membership(membership) };
+        store.write(vec![Record::Vote(vote), Record::Entry(entry)], None);
     }
 
-    pub(crate) fn snapshot(&self) -> Option<Snapshot<Types>> {
+    pub(crate) fn snapshot(&self) -> Option<Snapshot> {
         lock(&self.0).snapshot.clone()
     }
 
     /// Stores a snapshot at once. The result is ready when it is durable.
     pub(crate) fn save_snapshot(
         &self,
-        snapshot: &Snapshot<Types>,
+        snapshot: Snapshot,
     ) -> impl Future<Output = io::Result<()>> + use<> {
-        self.write_durably(Record::Snapshot(
-            snapshot.meta.clone(),
-            snapshot.snapshot.get_ref().clone(),
-        ))
+        self.write_durably(Record::Snapshot(snapshot.meta, snapshot.bytes))
     }
 
     fn write_durably(&self, record: Record) -> impl Future<Output = io::Result<()>> + use<> {
-        let (done, saved) = oneshot::channel();
-        let done: Done = Box::new(|outcome| _ = done.send(outcome));
+        let (done, saved) = completion();
         lock(&self.0).write(vec![record], Some(done));
-        async { saved.await.unwrap_or_else(|_| Err(io::ErrorKind::BrokenPipe.into())) }
+        saved
     }
 }
 
 impl RaftStorage {
-    fn last(&self) -> Option<LogId<u64>> {
+    fn last(&self) -> Option<LogId> {
         self.entries.last_key_value().map(|(_, entry)| entry.log_id).or(self.purged)
     }
 
@@ -177,9 +213,7 @@ impl RaftStorage {
                 self.purged = Some(last);
                 self.entries = self.entries.split_off(&(last.index + 1));
             }
-            Record::Snapshot(meta, bytes) => {
-                self.snapshot = Some(Snapshot { meta, snapshot: Box::new(Cursor::new(bytes)) });
-            }
+            Record::Snapshot(meta, bytes) => self.snapshot = Some(Snapshot { meta, bytes }),
         }
     }
 
@@ -187,7 +221,7 @@ impl RaftStorage {
     fn write(&mut self, records: Vec<Record>, done: Option<Done>) {
         let mut frames = Vec::new();
         if self.journal.is_some() {
-            records.iter().for_each(|record| journal::frame(&mut frames, record));
+            records.iter().for_each(|record| self.frame(&mut frames, record));
         }
         records.into_iter().for_each(|record| self.apply(record));
         let Some(journal) = &self.journal else { return done.map_or((), |done| done(Ok(()))) };
@@ -202,7 +236,7 @@ impl RaftStorage {
 
     /// Writes the current Raft state to a new file in `directory`, if there is one, and appends to
     /// that file from now on.
-    fn open(&mut self, directory: Option<&Path>) -> io::Result<()> {
+    fn open(&mut self, directory: Option<&DataDir>) -> io::Result<()> {
         let Some(directory) = directory else { return Ok(()) };
         let content = self.content();
         (self.file_bytes, self.compacted_bytes) = (content.len(), content.len());
@@ -213,81 +247,35 @@ impl RaftStorage {
     /// The content of a compacted file: only the current state.
     fn content(&self) -> Vec<u8> {
         let mut frames = Vec::new();
-        let mut add = |record| journal::frame(&mut frames, &record);
+        let mut add = |record| self.frame(&mut frames, &record);
         add(Record::Owner(self.owner));
         self.vote.into_iter().for_each(|vote| add(Record::Vote(vote)));
-        if let Some(Snapshot { meta, snapshot }) = &self.snapshot {
-            add(Record::Snapshot(meta.clone(), snapshot.get_ref().clone()));
+        if let Some(Snapshot { meta, bytes }) = &self.snapshot {
+            add(Record::Snapshot(meta.clone(), bytes.clone()));
         }
         self.purged.into_iter().for_each(|last| add(Record::Purged(last)));
         self.entries.values().for_each(|entry| add(Record::Entry(entry.clone())));
         frames
     }
-}
 
-impl RaftLogReader<Types> for RaftLog {
-    async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + Send>(
-        &mut self,
-        range: RB,
-    ) -> Result<Vec<Entry<Types>>, StorageError<u64>> {
-        Ok(lock(&self.0).entries.range(range).map(|(_, entry)| entry.clone()).collect())
+    /// Encodes a record for the file, where a node's vote for itself is never committed. A leader sends
+    /// entries before they are on its own disk. If it crashed and restarted as release 0.4.0, a committed
+    /// vote would let it resume its term, and give other entries the same ids.
+    fn frame(&self, frames: &mut Vec<u8>, record: &Record) {
+        match record {
+            Record::Vote(vote) if vote.leader_id.node_id == self.owner.raft_id => {
+                journal::frame(frames, &Record::Vote(Vote { committed: false, ..*vote }));
+            }
+            record => journal::frame(frames, record),
+        }
     }
 }
 
-impl RaftLogStorage<Types> for RaftLog {
-    type LogReader = RaftLog;
-
-    async fn get_log_state(&mut self) -> Result<LogState<Types>, StorageError<u64>> {
-        let store = lock(&self.0);
-        Ok(LogState { last_purged_log_id: store.purged, last_log_id: store.last() })
-    }
-
-    async fn get_log_reader(&mut self) -> RaftLog {
-        self.clone()
-    }
-
-    async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<(), StorageError<u64>> {
-        let outcome = self.write_durably(Record::Vote(*vote)).await;
-        outcome.map_err(|error| StorageIOError::write_vote(&error).into())
-    }
-
-    async fn read_vote(&mut self) -> Result<Option<Vote<u64>>, StorageError<u64>> {
-        Ok(lock(&self.0).vote)
-    }
-
-    async fn save_committed(
-        &mut self,
-        committed: Option<LogId<u64>>,
-    ) -> Result<(), StorageError<u64>> {
-        // Not persisted: the leader sends the commit index again after a restart. Until then, the
-        // node goes by `StateMachine::latest`.
-        lock(&self.0).committed = committed;
-        Ok(())
-    }
-
-    async fn read_committed(&mut self) -> Result<Option<LogId<u64>>, StorageError<u64>> {
-        Ok(lock(&self.0).committed)
-    }
-
-    async fn append<I: IntoIterator<Item = Entry<Types>>>(
-        &mut self,
-        entries: I,
-        callback: LogFlushed<Types>,
-    ) -> Result<(), StorageError<u64>> {
-        let records = entries.into_iter().map(Record::Entry).collect();
-        lock(&self.0).write(records, Some(Box::new(|outcome| callback.log_io_completed(outcome))));
-        Ok(())
-    }
-
-    async fn truncate(&mut self, log_id: LogId<u64>) -> Result<(), StorageError<u64>> {
-        lock(&self.0).write(vec![Record::Truncated(log_id.index)], None);
-        Ok(())
-    }
-
-    async fn purge(&mut self, log_id: LogId<u64>) -> Result<(), StorageError<u64>> {
-        lock(&self.0).write(vec![Record::Purged(log_id)], None);
-        Ok(())
-    }
+/// A callback, and the outcome with which it is called.
+fn completion() -> (Done, impl Future<Output = io::Result<()>>) {
+    let (done, outcome) = oneshot::channel();
+    let outcome = async { outcome.await.unwrap_or_else(|_| Err(io::ErrorKind::BrokenPipe.into())) };
+    (Box::new(|outcome| _ = done.send(outcome)), outcome)
 }
 
 #[cfg(test)]
@@ -295,42 +283,28 @@ mod tests {
     use std::pin::pin;
     use std::task::{Context, Waker};
 
-    use openraft::RaftSnapshotBuilder;
-    use openraft::storage::RaftStateMachine;
-    use openraft::testing::{StoreBuilder, Suite};
     use tempfile::TempDir;
     use velodrome_ring::cluster::Layout;
 
     use super::*;
+    use crate::platform::System;
     use crate::state_machine::StateMachine;
 
     const LAYOUT: Layout = Layout { copies: 3, virtual_nodes: 150 };
+    const RAFT_ID: u64 = 2;
 
-    struct Fresh {
-        in_file: bool,
+    fn in_a_file() -> (RaftLog, DataDir, TempDir) {
+        let temporary = TempDir::new().expect("a temporary directory");
+        let directory = DataDir::new(Arc::new(System), temporary.path());
+        let owner = Owner { raft_id: RAFT_ID, ..Owner::default() };
+        (RaftLog::create(owner, Some(&directory)).expect("a file"), directory, temporary)
     }
 
-    impl StoreBuilder<Types, RaftLog, StateMachine, Option<TempDir>> for Fresh {
-        async fn build(
-            &self,
-        ) -> Result<(Option<TempDir>, RaftLog, StateMachine), StorageError<u64>> {
-            let directory = self.in_file.then(|| TempDir::new().expect("a temporary directory"));
-            let path = directory.as_ref().map(TempDir::path);
-            let raft_log = RaftLog::create(Owner::default(), path).expect("a file");
-            let machine = StateMachine::new(LAYOUT, raft_log.clone()).expect("an empty state");
-            Ok((directory, raft_log, machine))
-        }
-    }
-
-    #[test]
-    fn a_snapshot_is_acknowledged_only_once_it_is_in_the_file() {
-        let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
-        let mut leader = StateMachine::new(LAYOUT, RaftLog::default()).expect("an empty state");
-        let Snapshot { meta, snapshot } = runtime.block_on(leader.build_snapshot()).unwrap();
-        let directory = TempDir::new().expect("a temporary directory");
-        let owner = Owner { raft_id: 2, ..Owner::default() };
-        let raft_log = RaftLog::create(owner, Some(directory.path())).expect("a file");
-        let mut follower = StateMachine::new(LAYOUT, raft_log.clone()).expect("an empty state");
+    #[tokio::test]
+    async fn a_snapshot_is_acknowledged_only_once_it_is_in_the_file() {
+        let leader = StateMachine::new(LAYOUT, RaftLog::default()).expect("an empty state");
+        let (raft_log, directory, _temporary) = in_a_file();
+        let follower = StateMachine::new(LAYOUT, raft_log.clone()).expect("an empty state");
 
         // The writer thread stalls in this callback, as on a slow disk.
         let stall = Arc::new(std::sync::Barrier::new(2));
@@ -338,19 +312,26 @@ mod tests {
         let done: Done = Box::new(move |_| (0..2).for_each(|_| _ = writer.wait()));
         lock(&raft_log.0).write(Vec::new(), Some(done));
         stall.wait();
-        let mut installed = pin!(follower.install_snapshot(&meta, snapshot));
+        let mut installed = pin!(follower.install(leader.take_snapshot()));
         assert!(installed.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
         stall.wait();
-        runtime.block_on(installed).expect("the disk works");
-        assert!(RaftLog::read(directory.path()).unwrap().unwrap().snapshot().is_some());
+        installed.await.expect("the disk works");
+        assert!(RaftLog::read(&directory).unwrap().unwrap().snapshot().is_some());
     }
 
-    #[test]
-    fn passes_the_openraft_storage_suite() {
-        // The suite mostly sleeps.
-        std::thread::scope(|scope| {
-            scope.spawn(|| Suite::test_all(Fresh { in_file: false }).expect("it passes in memory"));
-            Suite::test_all(Fresh { in_file: true }).expect("it passes with a file");
-        });
+    #[tokio::test]
+    async fn a_leader_does_not_find_itself_leading_after_a_restart() {
+        let (raft_log, directory, _temporary) = in_a_file();
+        let stored = || RaftLog::read(&directory).unwrap().unwrap().vote();
+        let committed = |term, raft_id| Vote { committed: true, ..Vote::new(term, raft_id) };
+        raft_log.save_vote(committed(1, RAFT_ID + 1)).await.unwrap();
+        assert_eq!(stored(), Some(committed(1, RAFT_ID + 1)));
+
+        raft_log.save_vote(committed(2, RAFT_ID)).await.unwrap();
+        assert_eq!(raft_log.vote(), Some(committed(2, RAFT_ID)));
+        assert_eq!(stored(), Some(Vote::new(2, RAFT_ID)));
+        // It compacts the file.
+        lock(&raft_log.0).open(Some(&directory)).unwrap();
+        assert_eq!(stored(), Some(Vote::new(2, RAFT_ID)));
     }
 }

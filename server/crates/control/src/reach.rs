@@ -10,12 +10,12 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use velodrome_ring::NodeId;
-use velodrome_tls::peers::PeerStream;
 
-use super::calls::Call;
+use super::calls::call_to;
 use super::handshake::{HandshakeError, Hello, Purpose};
 use super::local::LocalNode;
 use super::peer::{authenticate, connect};
+use super::platform::PeerStream;
 use super::relay;
 
 /// How long the direct attempt runs before the fallbacks start in parallel.
@@ -90,7 +90,7 @@ async fn try_route(
     is_relayed: bool,
     purpose: Purpose,
 ) -> Attempt {
-    let own = || Hello { call: Call::to(&local, node, &address), ..local.hello(purpose) };
+    let own = || Hello { call: call_to(&local, node, &address), ..local.hello(purpose) };
     let (stream, hello) = match is_relayed {
         true => authenticate(&local, relay::connect(&local, &address, node).await?, own()).await?,
         false => connect(&local, &address, own()).await?,

@@ -190,7 +190,7 @@ fn save<T: Contents>(path: &Path, contents: &T) -> io::Result<OpenFile> {
     file.write_all(&content)?;
     file.sync_all()?;
     std::fs::rename(&next, path)?;
-    journal::sync_parent_dir(path)?;
+    path.parent().map_or(Ok(()), |directory| File::open(directory)?.sync_all())?;
     Ok(OpenFile { file, free_bytes: content.len() })
 }
 

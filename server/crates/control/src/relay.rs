@@ -13,13 +13,13 @@ use std::io;
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional_with_sizes};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 use velodrome_ring::NodeId;
 
 use super::handshake::HandshakeError;
 use super::local::LocalNode;
 use super::peer::configure_socket;
+use super::platform::Socket;
 
 /// The first byte of a relay request. The cluster handshake and TLS start with other bytes.
 pub(crate) const MARK: u8 = b'R';
@@ -36,10 +36,10 @@ pub(crate) async fn connect(
     local: &LocalNode,
     relay_address: &str,
     node: NodeId,
-) -> Result<TcpStream, HandshakeError> {
+) -> Result<Box<dyn Socket>, HandshakeError> {
     let exchange = async {
-        let mut stream = TcpStream::connect(relay_address).await?;
-        configure_socket(&stream)?;
+        let mut stream = local.platform.connect(relay_address).await?;
+        configure_socket(&*stream)?;
         let signed = [&[MARK][..], &node.0.to_le_bytes(), &local.nonce()].concat();
         let mac = local.keys(&[]).sign(&[PURPOSE, &signed]);
         stream.write_all(&[&signed, &mac[..]].concat()).await?;
@@ -52,8 +52,8 @@ pub(crate) async fn connect(
 }
 
 /// Relays between two nodes until the connection closes.
-pub(crate) async fn serve(local: &LocalNode, mut inbound: TcpStream) -> io::Result<()> {
-    configure_socket(&inbound)?;
+pub(crate) async fn serve(local: &LocalNode, mut inbound: Box<dyn Socket>) -> io::Result<()> {
+    configure_socket(&*inbound)?;
     let mut request = [0; REQUEST_BYTES];
     timeout(STEP_TIMEOUT, inbound.read_exact(&mut request)).await??;
     let (signed, mac) = request.split_at(SIGNED_BYTES);
@@ -63,8 +63,8 @@ pub(crate) async fn serve(local: &LocalNode, mut inbound: TcpStream) -> io::Resu
     let node =
         signed[1..9].try_into().map_or(NodeId::default(), |id| NodeId(u64::from_le_bytes(id)));
     let address = local.address_of(node).ok_or(io::ErrorKind::NotFound)?;
-    let mut outbound = timeout(STEP_TIMEOUT, TcpStream::connect(address)).await??;
-    configure_socket(&outbound)?;
+    let mut outbound = timeout(STEP_TIMEOUT, local.platform.connect(&address)).await??;
+    configure_socket(&*outbound)?;
     inbound.write_u8(0).await?;
     copy_bidirectional_with_sizes(&mut inbound, &mut outbound, BUFFER_BYTES, BUFFER_BYTES).await?;
     Ok(())

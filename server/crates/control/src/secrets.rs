@@ -51,7 +51,7 @@ pub(crate) async fn reload(local: Arc<LocalNode>) {
     loop {
         tokio::time::sleep(RELOAD_INTERVAL).await;
         let file = path.clone();
-        let read = tokio::task::spawn_blocking(move || ClusterSecrets::read(&file));
+        let read = local.platform.unblock(move || ClusterSecrets::read(&file));
         let Ok(read) = read.await else { return };
         // It may be half written until it has been the same twice.
         if previous.replace(read.clone()).as_ref() != Some(&read) {

@@ -239,8 +239,7 @@ pub(crate) async fn save_cluster_wide(local: &LocalNode) -> Response {
 async fn save(local: &LocalNode, only: Option<Values>) -> Result<(), String> {
     let shards = local.shards.clone();
     let is_wanted = move |name: &str| only.as_ref().is_none_or(|it| it.contains_key(name));
-    let saved = tokio::task::spawn_blocking(move || shards.rewrite_config(&is_wanted));
-    saved.await.map_err(|error| error.to_string())?
+    local.platform.unblock(move || shards.rewrite_config(&is_wanted)).await?
 }
 
 /// Commits a change that may be repeated, and waits until it is in effect on all nodes that are up.
@@ -251,7 +250,7 @@ pub(crate) async fn commit(
 ) -> Result<(), String> {
     let revision = local.commit_retrying(context, change).await?;
     let since = Instant::now();
-    while since.elapsed() < local.extend(WAIT_MAX) {
+    while since.elapsed() < local.lag.extend(WAIT_MAX) {
         if matches!(catch_up::respond(local, revision).await, Response::Done)
             && catch_up::wait_for_others(local, context).await
         {

@@ -1,54 +1,20 @@
 //! The Raft state machine: the `Cluster`, and each node's Raft id.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Cursor;
+use std::io;
 use std::sync::{Arc, Mutex};
 
-use openraft::storage::RaftStateMachine;
-use openraft::{
-    Entry, EntryPayload, LogId, LogIdOptionExt, RaftSnapshotBuilder, Snapshot, SnapshotMeta,
-    StorageError, StorageIOError, StoredMembership,
-};
-use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Change, Cluster, Layout};
+use velodrome_ring::replication::Member;
 
 use super::local::lock;
 use super::message::{Undecodable, read_optional};
+use super::raft::types::{
+    Entry, LogId, Payload, Proposal, Snapshot, SnapshotMeta, StoredMembership,
+};
 use super::raft_log::RaftLog;
-
-openraft::declare_raft_types!(
-    /// The types that openraft works with.
-    pub(crate) Types:
-        D = Proposal,
-        R = bool,
-        NodeId = u64,
-        Node = RaftNode,
-);
-
-/// The payload of a Raft log entry.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Proposal {
-    pub(crate) change: Change,
-    /// With `Change::Join`: the node's existing Raft id. If `None`, its id is the index of this
-    /// entry, which is unique.
-    pub(crate) raft_id: Option<u64>,
-}
-
-impl From<Change> for Proposal {
-    fn from(change: Change) -> Proposal {
-        Proposal { change, raft_id: None }
-    }
-}
-
-/// A node's id and address, as stored in the Raft membership.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct RaftNode {
-    pub(crate) node: NodeId,
-    pub(crate) address: String,
-}
 
 /// The replicated state. Clones share it.
 #[derive(Clone)]
@@ -60,8 +26,8 @@ pub(crate) struct StateMachine {
 
 #[derive(Clone)]
 struct State {
-    applied: Option<LogId<u64>>,
-    membership: StoredMembership<u64, RaftNode>,
+    applied: Option<LogId>,
+    membership: StoredMembership,
     cluster: Arc<Cluster>,
     /// A committed state from another node, which this node's Raft log may not have reached.
     ahead: Option<Arc<Cluster>>,
@@ -85,8 +51,8 @@ impl StateMachine {
             left: BTreeSet::new(),
             raft_log,
         };
-        if let Some(Snapshot { meta, snapshot }) = snapshot {
-            state.restore(&meta, snapshot.get_ref())?;
+        if let Some(Snapshot { meta, bytes }) = snapshot {
+            state.restore(&meta, &bytes)?;
         }
         let changes = Arc::new(watch::Sender::new(0));
         Ok(StateMachine { state: Arc::new(Mutex::new(state)), changes })
@@ -120,6 +86,14 @@ impl StateMachine {
         self.latest_state().newest()
     }
 
+    /// Whether this node knows of committed entries that its Raft log lacks: another node's state, or
+    /// the admission of this `member`.
+    pub(crate) fn is_ahead_of_log(&self, member: Member) -> bool {
+        let mut latest = self.latest_state();
+        let logged = latest.newest().nodes.get(&member.node).map(|it| it.info.member);
+        latest.ahead.is_some() || logged.is_some_and(|it| it < member)
+    }
+
     /// The Raft ids of the members in that state.
     pub(crate) fn latest_raft_ids(&self) -> BTreeMap<NodeId, u64> {
         self.latest_state().raft_ids
@@ -127,7 +101,7 @@ impl StateMachine {
 
     fn latest_state(&self) -> State {
         let mut state = lock(&self.state).clone();
-        for entry in state.raft_log.entries_from(state.applied.next_index()) {
+        for entry in state.raft_log.entries(state.applied.map_or(0, |it| it.index + 1)..) {
             state.apply(entry);
         }
         state
@@ -146,15 +120,15 @@ impl StateMachine {
     /// The nodes that are voters in every configuration of the joint consensus.
     pub(crate) fn voters(&self) -> Vec<NodeId> {
         let state = lock(&self.state);
-        let membership = state.membership.membership();
-        let votes = |id: &u64| membership.get_joint_config().iter().all(|ids| ids.contains(id));
-        let nodes = membership.nodes().filter(|(id, _)| votes(id));
+        let membership = &state.membership.membership;
+        let votes = |id: &u64| membership.configs.iter().all(|ids| ids.contains(id));
+        let nodes = membership.nodes.iter().filter(|(id, _)| votes(id));
         nodes.map(|(_, at)| at.node).collect()
     }
 
     /// Whether a Raft id is a voter in any configuration of the joint consensus.
     pub(crate) fn needs_vote_of(&self, raft_id: u64) -> bool {
-        lock(&self.state).membership.voter_ids().any(|it| it == raft_id)
+        lock(&self.state).membership.membership.voters().contains(&raft_id)
     }
 
     /// Subscribes to changes of the cluster state.
@@ -166,6 +140,46 @@ impl StateMachine {
     pub(crate) async fn wait_until(&self, condition: impl Fn(&Cluster) -> bool) {
         // Cannot fail: this machine owns the sender.
         let _ = self.changes().wait_for(|_| condition(&self.cluster())).await;
+    }
+
+    /// The last entry that was applied, and the membership after it.
+    pub(crate) fn applied(&self) -> (Option<LogId>, StoredMembership) {
+        let state = lock(&self.state);
+        (state.applied, state.membership.clone())
+    }
+
+    /// Applies the next committed entry.
+    pub(crate) fn apply_entry(&self, entry: Entry) {
+        let has_changed = lock(&self.state).apply(entry);
+        if has_changed {
+            self.changes.send_modify(|count| *count += 1);
+        }
+    }
+
+    /// Adds a snapshot of the applied state to the Raft log.
+    pub(crate) fn take_snapshot(&self) -> Snapshot {
+        let state = lock(&self.state);
+        let meta = SnapshotMeta::new(state.applied, state.membership.clone());
+        let snapshot = Snapshot { meta, bytes: state.encode() };
+        // It need not be durable yet: the file keeps the entries until a later record purges them.
+        drop(state.raft_log.save_snapshot(snapshot.clone()));
+        snapshot
+    }
+
+    pub(crate) fn last_snapshot(&self) -> Option<Snapshot> {
+        lock(&self.state).raft_log.snapshot()
+    }
+
+    /// Replaces the state by that in the leader's snapshot.
+    pub(crate) async fn install(&self, snapshot: Snapshot) -> io::Result<()> {
+        let saved = {
+            let mut state = lock(&self.state);
+            state.restore(&snapshot.meta, &snapshot.bytes).map_err(io::Error::other)?;
+            state.raft_log.save_snapshot(snapshot)
+        };
+        self.changes.send_modify(|count| *count += 1);
+        // The leader takes the response for a promise that this node has these entries after a crash.
+        saved.await
     }
 }
 
@@ -195,11 +209,7 @@ impl State {
     }
 
     /// Replaces the state by that in a Raft snapshot.
-    fn restore(
-        &mut self,
-        meta: &SnapshotMeta<u64, RaftNode>,
-        snapshot: &[u8],
-    ) -> Result<(), Undecodable> {
+    fn restore(&mut self, meta: &SnapshotMeta, snapshot: &[u8]) -> Result<(), Undecodable> {
         let ((mut cluster, raft_ids), rest) =
             postcard::take_from_bytes::<(Cluster, BTreeMap<_, _>)>(snapshot)?;
         let (left, mut rest) = read_optional(rest)?;
@@ -218,15 +228,15 @@ impl State {
     }
 
     /// Applies an entry. Returns whether the cluster has changed.
-    fn apply(&mut self, entry: Entry<Types>) -> bool {
+    fn apply(&mut self, entry: Entry) -> bool {
         self.applied = Some(entry.log_id);
         let Proposal { mut change, raft_id } = match entry.payload {
-            EntryPayload::Normal(proposal) => proposal,
-            EntryPayload::Membership(membership) => {
-                self.membership = StoredMembership::new(Some(entry.log_id), membership);
+            Payload::Normal(proposal) => proposal,
+            Payload::Membership(membership) => {
+                self.membership = StoredMembership { log_id: Some(entry.log_id), membership };
                 return false;
             }
-            EntryPayload::Blank => return false,
+            Payload::Blank => return false,
         };
         if let Change::Join(info) = &mut change {
             if info.member.incarnation == 0 {
@@ -255,81 +265,4 @@ pub(crate) fn decode(snapshot: &[u8]) -> Result<Arc<Cluster>, Undecodable> {
     let machine = StateMachine::new(Layout { copies: 1, virtual_nodes: 1 }, RaftLog::default())?;
     lock(&machine.state).restore(&SnapshotMeta::default(), snapshot)?;
     Ok(machine.cluster())
-}
-
-impl RaftStateMachine<Types> for StateMachine {
-    type SnapshotBuilder = StateMachine;
-
-    async fn applied_state(
-        &mut self,
-    ) -> Result<(Option<LogId<u64>>, StoredMembership<u64, RaftNode>), StorageError<u64>> {
-        let state = lock(&self.state);
-        Ok((state.applied, state.membership.clone()))
-    }
-
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<bool>, StorageError<u64>>
-    where
-        I: IntoIterator<Item = Entry<Types>> + Send,
-        I::IntoIter: Send,
-    {
-        let changed: Vec<bool> = {
-            let mut state = lock(&self.state);
-            entries.into_iter().map(|entry| state.apply(entry)).collect()
-        };
-        if changed.contains(&true) {
-            self.changes.send_modify(|count| *count += 1);
-        }
-        Ok(changed)
-    }
-
-    async fn get_snapshot_builder(&mut self) -> StateMachine {
-        self.clone()
-    }
-
-    async fn begin_receiving_snapshot(
-        &mut self,
-    ) -> Result<Box<Cursor<Vec<u8>>>, StorageError<u64>> {
-        Ok(Box::default())
-    }
-
-    async fn install_snapshot(
-        &mut self,
-        meta: &SnapshotMeta<u64, RaftNode>,
-        snapshot: Box<Cursor<Vec<u8>>>,
-    ) -> Result<(), StorageError<u64>> {
-        let saved = {
-            let mut state = lock(&self.state);
-            state
-                .restore(meta, snapshot.get_ref())
-                .map_err(|error| StorageIOError::read_snapshot(Some(meta.signature()), &error))?;
-            state.raft_log.save_snapshot(&Snapshot { meta: meta.clone(), snapshot })
-        };
-        self.changes.send_modify(|count| *count += 1);
-        // The leader takes the response for a promise that this node has these entries after a crash.
-        let outcome = saved.await;
-        outcome
-            .map_err(|error| StorageIOError::write_snapshot(Some(meta.signature()), &error).into())
-    }
-
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<Types>>, StorageError<u64>> {
-        Ok(lock(&self.state).raft_log.snapshot())
-    }
-}
-
-impl RaftSnapshotBuilder<Types> for StateMachine {
-    async fn build_snapshot(&mut self) -> Result<Snapshot<Types>, StorageError<u64>> {
-        let state = lock(&self.state);
-        let bytes = state.encode();
-        let meta = SnapshotMeta {
-            last_log_id: state.applied,
-            last_membership: state.membership.clone(),
-            // The state after an entry is the same on every node, so the entry's id identifies the
-            // snapshot.
-            snapshot_id: state.applied.map_or_else(String::new, |applied| applied.to_string()),
-        };
-        let snapshot = Snapshot { meta, snapshot: Box::new(Cursor::new(bytes)) };
-        // It need not be durable yet: the file keeps the entries until a later record purges them.
-        drop(state.raft_log.save_snapshot(&snapshot));
-        Ok(snapshot)
-    }
 }

@@ -52,12 +52,10 @@ pub(crate) async fn edit(
     let store = local.config.users.clone();
     let mut reply = SimpleReply::Ok;
     if edit == Edit::Save {
-        let saved = tokio::task::spawn_blocking(move || store.save()).await;
-        saved.map_err(|error| error.to_string())??;
+        local.platform.unblock(move || store.save()).await??;
     } else {
         let (reader, owned_edit) = (store.clone(), edit.clone());
-        let file = tokio::task::spawn_blocking(move || reader.read_file_for(&owned_edit)).await;
-        let file = file.map_err(|error| error.to_string())??;
+        let file = local.platform.unblock(move || reader.read_file_for(&owned_edit)).await??;
         let next = |cluster: &Cluster| {
             store.apply_cluster_list(&cluster.users);
             let mut rotation = Rotation::new(Users::clone(&store.get()), &cluster.users);

@@ -4,13 +4,13 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use openraft::{ChangeMembers, RaftMetrics};
 use tokio::time::{Instant, sleep, timeout};
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::Cluster;
 
 use super::local::{LocalNode, RaftContext};
-use super::state_machine::RaftNode;
+use super::raft::MembershipChange;
+use super::raft::types::RaftNode;
 
 /// Maximum number of voters. More would slow down every commit without a useful gain in safety.
 const VOTERS_MAX: usize = 5;
@@ -20,8 +20,6 @@ const LAG_MAX: u64 = 100;
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The timeout for a Raft membership change.
 const VOTERS_TIMEOUT: Duration = Duration::from_secs(2);
-
-type Metrics = RaftMetrics<u64, RaftNode>;
 
 /// Whether enough nodes vote to survive a failure, as far as there are live members.
 pub(crate) fn are_complete(context: &RaftContext, cluster: &Cluster) -> bool {
@@ -54,28 +52,25 @@ pub(crate) async fn reconcile(local: &LocalNode, context: &RaftContext) -> Resul
     let cluster = context.machine.cluster();
     let raft_ids = context.machine.raft_ids();
     for _ in 0..4 {
-        let metrics = context.raft.metrics().borrow().clone();
-        let Some(step) = next_step(&metrics, &cluster, &raft_ids, &local.retired()) else {
+        let Some(step) = next_step(context, &cluster, &raft_ids, &local.retired()) else {
             return Ok(());
         };
         tracing::debug!(?step, "changing the Raft membership");
-        // A removed voter stays on as a learner.
-        let change = context.raft.change_membership(step, true);
-        let changed = timeout(local.extend(VOTERS_TIMEOUT), change).await;
-        let changed = changed.map_err(|_| "too few nodes are reachable".to_owned())?;
-        changed.map_err(|error| error.to_string())?;
+        let change = context.raft.change_membership(step);
+        let changed = timeout(local.lag.extend(VOTERS_TIMEOUT), change).await;
+        changed.map_err(|_| "too few nodes are reachable".to_owned())??;
     }
     Ok(())
 }
 
 /// The next Raft membership change.
 fn next_step(
-    metrics: &Metrics,
+    context: &RaftContext,
     cluster: &Cluster,
     raft_ids: &BTreeMap<NodeId, u64>,
     retired: &BTreeSet<u64>,
-) -> Option<ChangeMembers<u64, RaftNode>> {
-    let membership = metrics.membership_config.membership();
+) -> Option<MembershipChange> {
+    let membership = context.raft.membership();
     let desired: BTreeMap<u64, RaftNode> = raft_ids
         .iter()
         .filter(|(_, raft_id)| !retired.contains(raft_id))
@@ -85,41 +80,38 @@ fn next_step(
         })
         .collect();
     let mut new = desired.clone();
-    new.retain(|raft_id, node| membership.get_node(raft_id) != Some(node));
+    new.retain(|raft_id, node| membership.nodes.get(raft_id) != Some(node));
     if !new.is_empty() {
-        return Some(ChangeMembers::SetNodes(new));
+        return Some(MembershipChange::SetNodes(new));
     }
-    let voters: BTreeSet<u64> = membership.voter_ids().collect();
-    let chosen = choose_voters(metrics, &voters, &desired, cluster);
-    if chosen != voters {
-        return Some(ChangeMembers::ReplaceAllVoters(chosen));
+    let voters = membership.voters();
+    let chosen = choose_voters(context, &voters, &desired, cluster);
+    // An interrupted change leaves a joint consensus, which needs a majority of the former voters too.
+    if chosen != voters || membership.configs.len() > 1 {
+        return Some(MembershipChange::SetVoters(chosen));
     }
-    let removed: BTreeSet<u64> =
-        membership.learner_ids().filter(|raft_id| !desired.contains_key(raft_id)).collect();
-    (!removed.is_empty()).then_some(ChangeMembers::RemoveNodes(removed))
+    let is_removed = |raft_id: &u64| !voters.contains(raft_id) && !desired.contains_key(raft_id);
+    let removed: BTreeSet<u64> = membership.nodes.into_keys().filter(is_removed).collect();
+    (!removed.is_empty()).then_some(MembershipChange::RemoveLearners(removed))
 }
 
 /// Chooses an odd number of voters, since an even number tolerates no more failures. Live nodes are
 /// preferred. A voter that has lost its Raft state stays a voter until another node is ready to
 /// replace it.
 fn choose_voters(
-    metrics: &Metrics,
+    context: &RaftContext,
     voters: &BTreeSet<u64>,
     desired: &BTreeMap<u64, RaftNode>,
     cluster: &Cluster,
 ) -> BTreeSet<u64> {
-    let is_ready = |raft_id: &u64| {
-        let replicated = metrics.replication.as_ref().and_then(|all| all.get(raft_id).copied());
-        let matched = replicated.flatten().map_or(0, |log_id| log_id.index);
-        matched > 0 && matched + LAG_MAX >= metrics.last_log_index.unwrap_or_default()
-    };
+    let ready = context.raft.caught_up(LAG_MAX);
     let mut candidates = Vec::new();
     for &raft_id in voters.union(&desired.keys().copied().collect()) {
         let state = desired.get(&raft_id).and_then(|node| cluster.nodes.get(&node.node));
         let is_up = state.is_some_and(|state| !state.is_down && !state.is_leaving);
         let is_voter = voters.contains(&raft_id);
-        if is_voter || is_up && is_ready(&raft_id) {
-            let (is_leader, is_member) = (raft_id == metrics.id && is_up, state.is_some());
+        if is_voter || is_up && ready.contains(&raft_id) {
+            let (is_leader, is_member) = (raft_id == context.raft_id && is_up, state.is_some());
             let zone = state.and_then(|state| state.info.zone.as_deref());
             candidates.push(Candidate { raft_id, zone, is_leader, is_up, is_member, is_voter });
         }

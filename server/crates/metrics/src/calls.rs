@@ -5,7 +5,6 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::fmt::Write;
 
 use velodrome_protocol::command::{SPEC_COUNT, Spec};
 
@@ -135,12 +134,9 @@ impl Calls {
         self.called.iter().sum()
     }
 
-    /// Writes the errors for [`merge_errors`] as pairs of code and count.
-    pub fn write_errors(&self, out: &mut String) {
-        for (code, count) in &self.errors {
-            // Writing to a string cannot fail.
-            let _ = write!(out, "{code} {count} ");
-        }
+    /// The errors by their code, such as `ERR` or `OOM`.
+    pub fn errors(&self) -> &BTreeMap<String, u64> {
+        &self.errors
     }
 }
 
@@ -164,14 +160,6 @@ fn code_of(error: &[u8]) -> Cow<'_, str> {
     let is_separator = |byte: &u8| byte.is_ascii_whitespace() || *byte == b':';
     let is_code = (1..start.len()).contains(&code.len()) && !code.iter().any(is_separator);
     String::from_utf8_lossy(if is_code { code } else { b"ERR" })
-}
-
-/// Adds one shard's error counts, serialised by [`Calls::write_errors`], to `errors`.
-pub fn merge_errors(errors: &mut BTreeMap<String, u64>, text: &str) {
-    let mut words = text.split_ascii_whitespace();
-    while let (Some(code), Some(count)) = (words.next(), words.next()) {
-        *errors.entry(code.to_owned()).or_default() += count.parse::<u64>().unwrap_or(0);
-    }
 }
 
 #[cfg(test)]
@@ -211,13 +199,7 @@ mod tests {
         calls.rejected(None, "ERRwithoutablankinthefirstthirtytwobytes x");
         let id = usize::from(get.id);
         assert_eq!((calls.failed[id], calls.rejected[id]), (1, 1));
-        let mut text = String::new();
-        calls.write_errors(&mut text);
-        assert_eq!(text, "ERR 2 OOM 1 ");
-        let mut sum = BTreeMap::new();
-        merge_errors(&mut sum, &text);
-        merge_errors(&mut sum, &text);
-        assert_eq!(sum, [("ERR".to_owned(), 4), ("OOM".to_owned(), 2)].into());
+        assert_eq!(*calls.errors(), [("ERR".to_owned(), 2), ("OOM".to_owned(), 1)].into());
         (0..2 * ERROR_CODES_MAX).for_each(|at| calls.rejected(None, &format!("E{at} x")));
         assert_eq!(calls.errors.len(), ERROR_CODES_MAX);
     }

@@ -1,8 +1,9 @@
 //! The metrics that a shard publishes.
 //!
-//! Only the shard writes its gauges; INFO and shards that need quota read them. A reading is not
-//! atomic: each value was true at some point, but the values may come from different turns.
+//! Only the thread that has a shard's store writes its gauges; any thread may read them. A reading is
+//! not atomic: each value was true at some point, but the values may come from different turns.
 
+use std::ops::Deref;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -15,9 +16,15 @@ use crate::calls::Calls;
 use crate::command_times::{CommandTimes, Latencies};
 use crate::delays::{CAUSES_MAX, Delays};
 use crate::errors::{CODES_MAX, ErrorCounts};
+use crate::freshness::Freshness;
 
 /// Shortest time over which a rate is measured.
 const RATE_MS_MIN: u64 = 1000;
+
+const ATTEMPTED_WORDS: usize = SPEC_COUNT.div_ceil(64);
+
+/// The metrics of all shards together. Each is read when it is asked for.
+pub struct Totals<'a, G>(pub &'a [G]);
 
 /// Takes three lists: the metrics that shards add up, their maxima, and the sums by database.
 macro_rules! metrics {
@@ -32,6 +39,12 @@ macro_rules! metrics {
             $($(#[$doc])* pub $name: AtomicU64,)+
             $($(#[$doc_max])* pub $max: AtomicU64,)+
             $($(#[$doc_db])* pub $by_db: Counters<DATABASES_MAX>,)+
+            /// Whether the metrics of the shard's clients are current.
+            pub client_freshness: Freshness,
+            /// Whether those of its store are.
+            pub store_freshness: Freshness,
+            /// A bit for each command that was called or rejected.
+            attempted: Counters<ATTEMPTED_WORDS>,
             /// Calls of each command.
             pub calls: CallGauges,
             /// Failed calls of each command.
@@ -74,7 +87,7 @@ macro_rules! metrics {
         }
 
         impl Gauges {
-            /// Replaces all metrics. Only the shard that owns them may call this.
+            /// Replaces all metrics. Only the thread that has the shard's store may call this.
             pub fn publish(&self, metrics: &Snapshot, now_ms: u64) {
                 let commands_per_s = self.commands_per_s(metrics.commands, now_ms);
                 let metrics = &Snapshot { commands_per_s, published_ms: now_ms, ..*metrics };
@@ -99,6 +112,18 @@ macro_rules! metrics {
                     delays: Delays(self.delays.read()),
                 }
             }
+        }
+
+        impl<G: Deref<Target = Gauges>> Totals<'_, G> {
+            $($(#[$doc])* pub fn $name(&self) -> u64 {
+                self.0.iter().map(|it| it.$name.load(Ordering::Relaxed)).sum()
+            })+
+            $($(#[$doc_max])* pub fn $max(&self) -> u64 {
+                self.0.iter().map(|it| it.$max.load(Ordering::Relaxed)).fold(0, u64::max)
+            })+
+            $($(#[$doc_db])* pub fn $by_db(&self, db: usize) -> u64 {
+                self.0.iter().map(|it| it.$by_db.get(db)).fold(0, u64::saturating_add)
+            })+
         }
 
         impl Snapshot {
@@ -274,6 +299,8 @@ metrics! {
     ;
     /// Unix time of publication, in milliseconds.
     published_ms,
+    /// When `ttl_sum_ms` was estimated.
+    ttls_estimated_ms,
     /// Age of the oldest effect that no quorum has acknowledged, in milliseconds.
     replication_lag_ms,
     /// The most CPU time of one turn, in microseconds.
@@ -383,6 +410,11 @@ impl Gauges {
         self.calls_rejected.publish(calls.rejected.iter().copied());
         self.took_us.publish(times.sums_us());
         self.times.publish(times.latencies_by_id());
+        let words = calls.called.chunks(64).zip(calls.rejected.chunks(64));
+        self.attempted.publish(words.map(|(called, rejected)| {
+            let attempts = called.iter().zip(rejected).map(|(called, rejected)| called | rejected);
+            attempts.rev().fold(0, |word, attempts| word << 1 | u64::from(attempts > 0))
+        }));
     }
 
     /// Replaces the histogram of turn times. Only the shard that owns it may call this.
@@ -409,6 +441,21 @@ impl Gauges {
     }
 }
 
+impl<G: Deref<Target = Gauges>> Totals<'_, G> {
+    /// Commands per second. A shard that has not published for a while has been idle since.
+    pub fn recent_commands_per_s(&self, now_ms: u64) -> u64 {
+        let is_recent = |it: &&G| now_ms < it.published_ms.load(Ordering::Relaxed) + RATE_MS_MIN;
+        self.0.iter().filter(is_recent).map(|it| it.commands_per_s.load(Ordering::Relaxed)).sum()
+    }
+
+    /// Returns whether a command was called or rejected, given its `Spec::id`.
+    pub fn attempted(&self) -> impl Fn(usize) -> bool + use<G> {
+        let word = |at| self.0.iter().fold(0, |word, it| word | it.attempted.get(at));
+        let words: [u64; ATTEMPTED_WORDS] = std::array::from_fn(word);
+        move |id| words[id / 64] >> (id % 64) & 1 == 1
+    }
+}
+
 impl Snapshot {
     /// The metrics of several shards together.
     pub fn sum(shards: impl Iterator<Item = Self>) -> Self {
@@ -417,8 +464,8 @@ impl Snapshot {
         sum
     }
 
-    /// The engine's metrics; all others are 0.
-    pub fn from_engine(engine: &Engine<impl Effects>) -> Self {
+    /// These metrics, with the engine's current ones.
+    pub fn with_engine(&self, engine: &Engine<impl Effects>) -> Self {
         let stats = engine.stats();
         let limits = engine.limits();
         let db = |at: usize| at as u8;
@@ -465,7 +512,7 @@ impl Snapshot {
             database_evicted: engine.evictions(),
             database_hits: std::array::from_fn(|at| engine.reads(db(at))[0]),
             database_misses: std::array::from_fn(|at| engine.reads(db(at))[1]),
-            ..Self::default()
+            ..*self
         }
     }
 }

@@ -27,7 +27,7 @@ struct History {
     longest_ms: u64,
 }
 
-/// The spikes of one shard.
+/// The spikes of a node.
 #[derive(Debug, Default)]
 pub struct LatencyEvents([History; NAMES.len()]);
 
@@ -37,7 +37,10 @@ impl LatencyEvents {
         let history = &mut self.0[spike as usize];
         history.longest_ms = history.longest_ms.max(ms);
         match history.events.back_mut() {
-            Some((last_s, last_ms)) if *last_s == at_s => *last_ms = ms.max(*last_ms),
+            // Another shard may already have begun the next second.
+            Some((last_s, last_ms)) if (at_s..=at_s + 1).contains(last_s) => {
+                *last_ms = ms.max(*last_ms)
+            }
             _ => history.events.push_back((at_s, ms)),
         }
         if history.events.len() > EVENTS_MAX {

@@ -7,6 +7,7 @@ pub mod command_times;
 pub mod costs;
 pub mod delays;
 pub mod errors;
+pub mod freshness;
 pub mod gauges;
 pub mod hot_keys;
 pub mod hot_transactions;
@@ -20,10 +21,9 @@ pub mod waits;
 use crate::calls::Calls;
 use crate::command_times::CommandTimes;
 use crate::costs::Costs;
+use crate::freshness::Renewal;
 use crate::hot_keys::HotKeyTracker;
 use crate::hot_transactions::HotTransactions;
-use crate::latency_events::LatencyEvents;
-use crate::slow_log::SlowLog;
 use crate::turn_times::TurnTimes;
 use crate::waits::PollTimes;
 
@@ -56,14 +56,14 @@ pub struct Metrics {
     pub costs: Costs,
     /// The size of the current command's reply, if it was produced here.
     pub reply_bytes: usize,
-    /// Slow and large commands, by `CommandLog`.
-    pub command_logs: [SlowLog; 3],
     /// The latest session of HOTKEYS START.
     pub hot_keys: Option<Box<HotKeyTracker>>,
     /// The transactions that this shard has committed across nodes most often.
     pub hot_transactions: HotTransactions,
-    /// Spikes, for LATENCY.
-    pub latency_events: LatencyEvents,
+    /// Requests, messages and events that have yet to outdate the published metrics.
+    pub activity: u64,
+    /// When those are next published.
+    pub renewal: Renewal,
 }
 
 impl Metrics {

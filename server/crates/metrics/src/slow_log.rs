@@ -1,7 +1,5 @@
-//! The slow log: the latest commands of this shard that took longer than `slowlog-log-slower-than`.
+//! The slow log: the latest commands of a node that took longer than `slowlog-log-slower-than`.
 //! The logs of large requests and large replies are the same, with a size instead of the time.
-//!
-//! Ids increase across all shards, so they order the entries of the whole node.
 
 use std::collections::VecDeque;
 
@@ -97,8 +95,6 @@ impl Excerpt {
 /// A slow command.
 #[derive(Debug)]
 pub struct SlowCommand {
-    /// Higher than that of all earlier entries.
-    pub id: u64,
     /// When it ended, as Unix time in seconds.
     pub at_s: u64,
     /// How long it took in microseconds, or its size in bytes.
@@ -109,38 +105,43 @@ pub struct SlowCommand {
     pub client: [String; 2],
 }
 
-/// The slow commands of one shard.
+/// The slow commands of a node.
 #[derive(Debug, Default)]
-pub struct SlowLog(VecDeque<SlowCommand>);
+pub struct SlowLog {
+    /// Newest first, each with its id.
+    entries: VecDeque<(u64, SlowCommand)>,
+    next_id: u64,
+}
 
 impl SlowLog {
     /// Adds a command and removes the oldest entries beyond `len_max`.
     pub fn record(&mut self, slow: SlowCommand, len_max: usize) {
-        self.0.push_front(slow);
-        self.0.truncate(len_max);
+        self.entries.push_front((self.next_id, slow));
+        self.next_id += 1;
+        self.truncate(len_max);
     }
 
-    /// Removes the entries with ids below `id`.
-    pub fn remove_before(&mut self, id: u64) {
-        self.0.truncate(self.0.partition_point(|entry| entry.id >= id));
+    /// Removes the oldest entries beyond `len_max`.
+    pub fn truncate(&mut self, len_max: usize) {
+        self.entries.truncate(len_max);
     }
 
     /// How many entries there are.
     pub fn count(&self) -> usize {
-        self.0.len()
+        self.entries.len()
     }
 
     /// Removes all entries.
     pub fn reset(&mut self) {
-        self.0 = VecDeque::new();
+        self.entries = VecDeque::new();
     }
 
     /// Writes up to `count_max` entries in the format of SLOWLOG GET, newest first.
     pub fn write(&self, count_max: usize, out: &mut Encoder<'_>) {
-        out.array(self.0.len().min(count_max));
-        for entry in self.0.iter().take(count_max) {
+        out.array(self.entries.len().min(count_max));
+        for (id, entry) in self.entries.iter().take(count_max) {
             out.array(6);
-            out.integer(entry.id as i64);
+            out.integer(*id as i64);
             out.integer(entry.at_s as i64);
             out.integer(entry.amount as i64);
             out.bulks(entry.excerpt.0.iter());
@@ -162,21 +163,18 @@ mod tests {
         String::from_utf8(bytes).unwrap()
     }
 
-    fn record(log: &mut SlowLog, id: u64, command: &str, arg: &str, count: usize) {
+    fn record(log: &mut SlowLog, command: &str, arg: &str, count: usize) {
         let spans = vec![Span::of_request(0, arg.len()); count];
         let args = Args::new(arg.as_bytes(), &spans);
         let client = ["10.0.0.1:7", "me"].map(String::from);
         let spec = find_full(command.as_bytes()).unwrap();
-        log.record(
-            SlowCommand { id, at_s: 5, amount: 9, excerpt: Excerpt::of(spec, args), client },
-            2,
-        );
+        log.record(SlowCommand { at_s: 5, amount: 9, excerpt: Excerpt::of(spec, args), client }, 2);
     }
 
     #[test]
     fn entries_are_newest_first_and_the_oldest_are_dropped() {
         let mut log = SlowLog::default();
-        (1..=3).for_each(|id| record(&mut log, id, "get", "get", 1));
+        (0..=3).for_each(|_| record(&mut log, "get", "get", 1));
         let entry = |id| {
             format!(
                 "*6\r\n:{id}\r\n:5\r\n:9\r\n*1\r\n$3\r\nget\r\n$10\r\n10.0.0.1:7\r\n$2\r\nme\r\n"
@@ -190,12 +188,12 @@ mod tests {
     #[test]
     fn arguments_are_truncated_and_secrets_redacted() {
         let mut log = SlowLog::default();
-        record(&mut log, 1, "mget", &"x".repeat(200), 40);
+        record(&mut log, "mget", &"x".repeat(200), 40);
         let text = written(&log);
         assert!(text.contains("xx... (72 more bytes)\r\n"), "{text}");
         assert!(text.contains("*32\r\n") && text.contains("... (9 more arguments)"), "{text}");
         log.reset();
-        record(&mut log, 2, "config|set", "word", 4);
+        record(&mut log, "config|set", "word", 4);
         assert!(written(&log).contains("*4\r\n$4\r\nword\r\n$4\r\nword\r\n$10\r\n(redacted)\r\n"));
     }
 }

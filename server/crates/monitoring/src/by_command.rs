@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use velodrome_metrics::buckets::Buckets;
 pub use velodrome_metrics::command_times::is_for_operators;
-use velodrome_metrics::gauges::{CallGauges, Gauges};
-use velodrome_protocol::command::{COMMANDS, SPEC_COUNT, Spec};
+use velodrome_metrics::gauges::{CallGauges, Gauges, Totals};
+use velodrome_protocol::command::{COMMANDS, Spec};
 
 use crate::sample::Latency;
 
@@ -37,14 +37,9 @@ pub fn by_command(shards: &[CachePadded<Gauges>]) -> impl Iterator<Item = Comman
 
 /// Like [`by_command`], but includes commands whose calls were all rejected.
 pub fn called_or_rejected(shards: &[CachePadded<Gauges>]) -> impl Iterator<Item = CommandStats> {
-    let mut attempts = vec![0; SPEC_COUNT];
-    for gauges in shards {
-        for (id, sum) in attempts.iter_mut().enumerate() {
-            *sum += gauges.calls.get(id) + gauges.calls_rejected.get(id);
-        }
-    }
+    let is_attempted = Totals(shards).attempted();
     let all = COMMANDS.iter().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
-    let used: Vec<_> = all.filter(|spec| attempts[usize::from(spec.id)] > 0).collect();
+    let used: Vec<_> = all.filter(|spec| is_attempted(spec.id.into())).collect();
     used.into_iter().map(|spec| {
         let id = usize::from(spec.id);
         let sum_of = |gauge_of: fn(&Gauges) -> &CallGauges| {

@@ -28,9 +28,7 @@ impl Process {
     /// Reads the current usage. Values that are unavailable are zero.
     pub fn read() -> Self {
         let status = read_small_file("/proc/self/status");
-        let times = getrusage(UsageWho::RUSAGE_SELF).map(|it| [it.user_time(), it.system_time()]);
-        let times_s = times.map(|times| times.map(|time| time.num_microseconds() as f64 / 1e6));
-        let [user_s, system_s] = times_s.unwrap_or_default();
+        let [user_s, system_s] = cpu_times_s();
         let uname = rustix::system::uname();
         let release = uname.release().to_string_lossy();
         Self {
@@ -41,6 +39,12 @@ impl Process {
             system: format!("Linux {release} {}", std::env::consts::ARCH),
         }
     }
+}
+
+/// The CPU time of all threads in user space and in the kernel; zero if it is unavailable.
+pub fn cpu_times_s() -> [f64; 2] {
+    let times = getrusage(UsageWho::RUSAGE_SELF).map(|it| [it.user_time(), it.system_time()]);
+    times.map(|times| times.map(|time| time.num_microseconds() as f64 / 1e6)).unwrap_or_default()
 }
 
 /// The start of a file in /proc, with a single read. `fs::read_to_string` would probe its size.

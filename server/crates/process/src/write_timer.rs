@@ -9,9 +9,10 @@ use crate::clock::boot_ns;
 /// For how long [`WriteTimer::recent_peak`] reports a write after its end.
 const PEAK_HELD_NS: u64 = 500_000_000;
 
-/// The duration of the slowest recent write.
-#[derive(Debug, Default)]
-pub struct WriteTimer {
+/// The duration of the slowest recent write. By default, it reads the boot clock.
+#[derive(Debug)]
+pub struct WriteTimer<Clock = fn() -> u64> {
+    now_ns: Clock,
     /// 0 while no write is in progress.
     began_ns: AtomicU64,
     slowest_ns: AtomicU64,
@@ -19,11 +20,28 @@ pub struct WriteTimer {
     peak_ended_ns: AtomicU64,
 }
 
-impl WriteTimer {
+impl Default for WriteTimer {
+    fn default() -> Self {
+        WriteTimer::new(boot_ns)
+    }
+}
+
+impl<Clock: Fn() -> u64> WriteTimer<Clock> {
+    /// A timer on a clock that returns nanoseconds, and never 0.
+    pub fn new(now_ns: Clock) -> Self {
+        WriteTimer {
+            now_ns,
+            began_ns: AtomicU64::new(0),
+            slowest_ns: AtomicU64::new(0),
+            peak_ns: AtomicU64::new(0),
+            peak_ended_ns: AtomicU64::new(0),
+        }
+    }
+
     /// Begins a write. A retry before [`WriteTimer::end`] counts from the first attempt.
     pub fn begin(&self) {
         if self.began_ns.load(Relaxed) == 0 {
-            self.began_ns.store(boot_ns(), Relaxed);
+            self.began_ns.store((self.now_ns)(), Relaxed);
         }
     }
 
@@ -41,7 +59,7 @@ impl WriteTimer {
 
     /// The longest write of about the last half second, including the one in progress.
     pub fn recent_peak(&self) -> Duration {
-        Duration::from_nanos(self.peak_ns_at(boot_ns()).max(self.elapsed_ns()))
+        Duration::from_nanos(self.peak_ns_at((self.now_ns)()).max(self.elapsed_ns()))
     }
 
     /// The slowest write since the last call, including the one in progress, in microseconds.
@@ -62,7 +80,7 @@ impl WriteTimer {
     fn elapsed_ns(&self) -> u64 {
         match self.began_ns.load(Relaxed) {
             0 => 0,
-            began_ns => boot_ns().saturating_sub(began_ns),
+            began_ns => (self.now_ns)().saturating_sub(began_ns),
         }
     }
 }

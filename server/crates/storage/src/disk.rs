@@ -132,12 +132,6 @@ impl DataDir {
     pub fn path(&self) -> &Path {
         &self.path
     }
-
-    /// The size of the file system.
-    pub fn disk_bytes(&self) -> io::Result<u64> {
-        let disk = rustix::fs::fstatvfs(&self.handle)?;
-        Ok(disk.f_blocks * disk.f_frsize)
-    }
 }
 
 impl Disk for DataDir {

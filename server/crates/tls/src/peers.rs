@@ -5,7 +5,6 @@
 //! the TLS session (channel binding), so a man in the middle cannot relay their proofs.
 
 use std::io;
-use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -17,7 +16,7 @@ use rustls::version::TLS13;
 use rustls::{
     ClientConfig, DigitallySignedStruct, Error, RootCertStore, ServerConfig, SignatureScheme,
 };
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use tokio_util::either::Either;
 
@@ -26,7 +25,7 @@ use super::p521::PROVIDER;
 use super::rejections::{LoggingVerifier, explain};
 
 /// A connection to another node.
-pub type PeerStream = Either<TcpStream, TlsStream<TcpStream>>;
+pub type PeerStream<Socket> = Either<Socket, TlsStream<Socket>>;
 
 /// The TLS configuration for connections between nodes.
 #[derive(Clone, Debug)]
@@ -63,20 +62,20 @@ impl PeerConfig {
 }
 
 /// Encrypts a connection that another node has opened, if there are `certificates`.
-pub async fn accept(
-    stream: TcpStream,
+pub async fn accept<Socket: AsyncRead + AsyncWrite + Unpin>(
+    stream: Socket,
     certificates: Option<&Certificates>,
-) -> io::Result<PeerStream> {
+) -> io::Result<PeerStream<Socket>> {
     let Some(certificates) = certificates else { return Ok(Either::Left(stream)) };
     let stream = TlsAcceptor::from(certificates.peers()?.accept).accept(stream).await?;
     Ok(Either::Right(stream.into()))
 }
 
 /// Encrypts a connection that this node has opened, if there are `certificates`.
-pub async fn connect(
-    stream: TcpStream,
+pub async fn connect<Socket: AsyncRead + AsyncWrite + Unpin>(
+    stream: Socket,
     certificates: Option<&Certificates>,
-) -> io::Result<PeerStream> {
+) -> io::Result<PeerStream<Socket>> {
     let Some(certificates) = certificates else { return Ok(Either::Left(stream)) };
     let placeholder_name = ServerName::try_from("node.invalid").expect("a valid DNS name");
     let connector = TlsConnector::from(certificates.peers()?.connect);
@@ -91,7 +90,7 @@ pub async fn connect(
 }
 
 /// The bytes that bind the cluster secret to this connection's TLS session; none without TLS.
-pub fn session_binding(stream: &PeerStream) -> io::Result<Vec<u8>> {
+pub fn session_binding<Socket>(stream: &PeerStream<Socket>) -> io::Result<Vec<u8>> {
     let Either::Right(stream) = stream else { return Ok(Vec::new()) };
     let (label, binding) = (b"EXPORTER-velodrome-peers", [0_u8; 32]);
     let binding = match stream {
@@ -105,8 +104,8 @@ pub fn session_binding(stream: &PeerStream) -> io::Result<Vec<u8>> {
     Ok(binding.map_err(io::Error::other)?.to_vec())
 }
 
-/// The underlying TCP stream.
-pub fn socket_of(stream: &PeerStream) -> &TcpStream {
+/// The underlying socket.
+pub fn socket_of<Socket>(stream: &PeerStream<Socket>) -> &Socket {
     match stream {
         Either::Left(stream) => stream,
         Either::Right(stream) => stream.get_ref().0,
@@ -114,8 +113,8 @@ pub fn socket_of(stream: &PeerStream) -> &TcpStream {
 }
 
 /// The socket and TLS session, for handing the connection to a shard.
-pub fn into_parts(stream: PeerStream) -> io::Result<(OwnedFd, Option<rustls::Connection>)> {
-    let (stream, session) = match stream {
+pub fn into_parts<Socket>(stream: PeerStream<Socket>) -> (Socket, Option<rustls::Connection>) {
+    match stream {
         Either::Left(stream) => (stream, None),
         Either::Right(TlsStream::Client(stream)) => {
             let (stream, session) = stream.into_inner();
@@ -125,8 +124,7 @@ pub fn into_parts(stream: PeerStream) -> io::Result<(OwnedFd, Option<rustls::Con
             let (stream, session) = stream.into_inner();
             (stream, Some(session.into()))
         }
-    };
-    Ok((stream.into_std()?.into(), session))
+    }
 }
 
 /// Accepts any trusted certificate, without hostname verification.

@@ -26,7 +26,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicIsize, AtomicU8, AtomicU64, Ordering, fence};
 use std::sync::{Arc, OnceLock};
-use std::thread::{JoinHandle, Thread};
+use std::task::Waker;
 use std::time::Duration;
 
 use crossbeam_queue::SegQueue;
@@ -111,9 +111,8 @@ pub(crate) struct Aof {
     needs_attention: AtomicBool,
     is_asleep: AtomicBool,
     is_stopping: AtomicBool,
-    thread: OnceLock<Thread>,
-    fsync_thread: OnceLock<Thread>,
-    handle: Mutex<Option<JoinHandle<io::Result<()>>>>,
+    thread: OnceLock<Waker>,
+    fsync_thread: OnceLock<Waker>,
 }
 
 /// Records in the queue. Without any, it only moves the offset.
@@ -143,27 +142,22 @@ pub(crate) struct Continuity {
 }
 
 impl Aof {
+    /// `clock` times the writes, in nanoseconds.
     pub(crate) fn new(
         shards: usize,
         fsync_policy: FsyncPolicy,
         mailboxes: Arc<Mailboxes>,
+        clock: fn() -> u64,
     ) -> Arc<Self> {
         Arc::new(Self {
             shards: shards as u64,
             progress: Progress::new(shards, mailboxes),
             fsync_policy: AtomicU8::new(fsync_policy as u8),
             next_frame: AtomicU64::new(1).into(),
+            write_timer: WriteTimer::new(clock).into(),
+            fsync_timer: WriteTimer::new(clock),
             ..Self::default()
         })
-    }
-
-    /// Stops the threads after they have written everything. Fails if changes may have been lost.
-    pub(crate) fn stop(&self) -> io::Result<()> {
-        self.is_stopping.store(true, Ordering::SeqCst);
-        self.thread.get().into_iter().for_each(Thread::unpark);
-        let handle = self.handle.lock().take();
-        let result = handle.map_or(Ok(Ok(())), JoinHandle::join);
-        result.unwrap_or_else(|_| Err(io::Error::other("the append-only log thread panicked")))
     }
 
     /// How many times logging has been enabled, for [`Buffer::era`].
@@ -230,7 +224,7 @@ impl Aof {
     fn wake(&self) {
         fence(Ordering::SeqCst);
         if self.is_asleep.load(Ordering::Relaxed) && self.is_asleep.swap(false, Ordering::Relaxed) {
-            self.thread.get().into_iter().for_each(Thread::unpark);
+            self.thread.get().into_iter().for_each(Waker::wake_by_ref);
         }
     }
 
@@ -250,7 +244,7 @@ impl Aof {
         if self.wanted_synced.load(Ordering::SeqCst) > synced
             && self.reached(Durability::Written) > synced
         {
-            self.fsync_thread.get().into_iter().for_each(Thread::unpark);
+            self.fsync_thread.get().into_iter().for_each(Waker::wake_by_ref);
         }
     }
 

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock};
-use std::thread::Thread;
+use std::task::Waker;
 
 use parking_lot::Mutex;
 
@@ -45,7 +45,7 @@ pub(crate) struct Feed {
     change_bytes: AtomicUsize,
     /// By how much the changes since the snapshot began exceed its items.
     owed_bytes: AtomicI64,
-    thread: OnceLock<Thread>,
+    thread: OnceLock<Waker>,
 }
 
 #[derive(Default)]
@@ -79,12 +79,12 @@ impl Feed {
     }
 
     /// Names the snapshot thread, once.
-    pub(super) fn set_thread(&self, thread: Thread) {
+    pub(super) fn set_thread(&self, thread: Waker) {
         assert!(self.thread.set(thread).is_ok(), "the thread starts once");
     }
 
     pub(super) fn wake_thread(&self) {
-        self.thread.get().into_iter().for_each(Thread::unpark);
+        self.thread.get().into_iter().for_each(Waker::wake_by_ref);
     }
 
     /// Opens the next snapshot. The caller must wake the shards.

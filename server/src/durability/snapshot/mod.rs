@@ -19,19 +19,22 @@
 //! |---|---|
 //! | `cursor.rs` | a store's progress |
 //! | `feed.rs` | the queue from the node's log to the thread |
-//! | `thread.rs` | the thread that writes the file |
+//! | `schedule.rs` | when the thread begins a snapshot |
+//! | `thread.rs` | how it writes the file |
 
 pub(crate) mod cursor;
 pub(crate) mod feed;
+mod schedule;
 pub(crate) mod thread;
 
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::thread::JoinHandle;
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
 use velodrome_config::Config;
+use velodrome_control::platform::Platform;
 use velodrome_ids::ShardId;
 use velodrome_process::write_timer::WriteTimer;
 use velodrome_protocol::resp::SimpleReply;
@@ -39,13 +42,13 @@ use velodrome_storage::disk::Disk;
 use velodrome_storage::recovery::Recovered;
 
 use self::feed::Feed;
-use self::thread::SnapshotThread;
+use self::schedule::{Schedule, Setup};
 use crate::durability::aof::Aof;
 use crate::durability::quiescence::Quiescence;
 use crate::durability::records::queued_bytes_max;
 use crate::limits::{
     AOF_GROWTH_BYTES_MAX, AOF_GROWTH_BYTES_MIN, AOF_GROWTH_DISK_SHARE, SAVES_WAITING_MAX,
-    SNAPSHOT_STALL_MAX,
+    SNAPSHOT_STALL_MAX, STOP_POLL_INTERVAL,
 };
 use crate::mail::batch::Ticket;
 use crate::mail::event::ShardEvent;
@@ -83,10 +86,8 @@ pub(crate) struct Snapshots {
     write_timer: WriteTimer,
     /// Clients waiting for the snapshot to finish, with their shards.
     waiting: Mutex<Vec<(ShardId, Ticket)>>,
-    /// Notified with that mutex when a snapshot has ended.
-    has_ended: Condvar,
     pub(crate) last: LastSnapshot,
-    handle: Mutex<Option<JoinHandle<()>>>,
+    thread_end: Mutex<Option<oneshot::Receiver<()>>>,
 }
 
 /// Statistics of the last snapshot.
@@ -116,33 +117,39 @@ impl Snapshots {
     }
 
     /// Starts the snapshot thread, which calls `open` to get its disk.
-    pub(crate) fn start<D: Disk>(
+    pub(crate) fn start<D: Disk + 'static>(
         self: &Arc<Self>,
         open: impl FnOnce() -> D + Send + 'static,
         recovered: &Recovered,
         disk_bytes: u64,
         host: Arc<dyn SnapshotHost>,
+        platform: &Arc<dyn Platform>,
     ) -> io::Result<()> {
-        let growth_min =
+        let growth_bytes_min =
             (disk_bytes / AOF_GROWTH_DISK_SHARE).clamp(AOF_GROWTH_BYTES_MIN, AOF_GROWTH_BYTES_MAX);
         self.last.bytes.store(recovered.snapshot_bytes, Ordering::Relaxed);
         let old_bytes = recovered.aof_bytes;
         self.had_files.store(recovered.snapshot_bytes + old_bytes > 0, Ordering::SeqCst);
         // Damaged files that were accepted at startup must be replaced.
         self.is_requested.store(recovered.damage.is_some(), Ordering::SeqCst);
-        let shared = Arc::clone(self);
-        let thread = std::thread::Builder::new().name("snapshots".into());
-        let handle = thread.spawn(move || {
-            SnapshotThread::new(shared, open()).run(&*host, old_bytes, growth_min)
-        })?;
-        self.feed.set_thread(handle.thread().clone());
-        *self.handle.lock() = Some(handle);
+        let (running, end) = oneshot::channel();
+        let setup = Setup {
+            shared: self.clone(),
+            host,
+            platform: platform.clone(),
+            old_aof_bytes: old_bytes,
+            growth_bytes_min,
+            _running: running,
+        };
+        let create = move || Box::new(Schedule::new(setup, open())) as _;
+        self.feed.set_thread(platform.spawn_worker("snapshots", Box::new(create))?);
+        *self.thread_end.lock() = Some(end);
         Ok(())
     }
 
     /// Writes a last snapshot, unless the next start would find the latest data anyway, or none.
     /// `save` is the SAVE or NOSAVE of SHUTDOWN. Writes stay delayed until [`Snapshots::cancel_stop`].
-    pub(crate) fn save_for_stop(
+    pub(crate) async fn save_for_stop(
         &self,
         host: &dyn SnapshotHost,
         save: Option<bool>,
@@ -154,15 +161,16 @@ impl Snapshots {
         if !save.unwrap_or(by_default) {
             return Ok(());
         }
-        let is_saved = self.quiescence.reach(&self.mailboxes)
+        let is_saved = self.quiescence.reach(&self.mailboxes).await
             && self.changes(host) == 0
             && !(self.aof.is_on() || self.is_running() || self.has_failed());
         if is_saved && save.is_none() {
             return Ok(());
         }
         self.restart();
-        let mut waiting = self.waiting.lock();
-        self.has_ended.wait_while(&mut waiting, |_| self.is_running());
+        while self.is_running() {
+            tokio::time::sleep(STOP_POLL_INTERVAL).await;
+        }
         self.failure.lock().clone().map_or(Ok(()), Err)
     }
 
@@ -172,11 +180,13 @@ impl Snapshots {
     }
 
     /// Stops the snapshot thread, which abandons a snapshot in progress.
-    pub(crate) fn stop(&self) -> Result<(), String> {
+    pub(crate) async fn stop(&self) {
         self.is_stopping.store(true, Ordering::SeqCst);
         self.feed.wake_thread();
-        let handle = self.handle.lock().take();
-        handle.map_or(Ok(()), JoinHandle::join).map_err(|_| "the snapshot thread panicked".into())
+        let end = self.thread_end.lock().take();
+        if let Some(end) = end {
+            _ = end.await;
+        }
     }
 
     #[inline]
@@ -301,7 +311,6 @@ impl Snapshots {
             // Requests from now on wait for the next snapshot.
             let mut waiting = self.waiting.lock();
             self.is_running.store(false, Ordering::SeqCst);
-            self.has_ended.notify_all();
             std::mem::take(&mut *waiting)
         };
         let explain = |reason| format!("The snapshot could not be written: {reason}");

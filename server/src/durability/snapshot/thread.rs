@@ -1,24 +1,19 @@
-//! The thread that writes snapshots.
+//! Writes the file of a snapshot, step by step.
 
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::thread::park_timeout;
-use std::time::Instant;
 
 use velodrome_engine::aof::{FileHeader, format_record};
-use velodrome_process::clock::wall_ms;
 use velodrome_process::write_timer::WriteTimer;
 use velodrome_storage::disk::{AOF, Disk, NEW, SNAPSHOT, file_name, first_frame_of};
 use velodrome_storage::frame::{FrameBuffer, Payload};
 use velodrome_storage::writer::Cut;
 
+use super::Snapshots;
 use super::feed::State;
-use super::{SnapshotHost, Snapshots};
 use crate::durability::aof::{Continuity, Durability};
-use crate::limits::{
-    SAVE_CHECK_INTERVAL, SAVE_RETRY, SNAPSHOT_POLL_INTERVAL, SNAPSHOT_UNSYNCED_BYTES_MAX,
-};
+use crate::limits::SNAPSHOT_UNSYNCED_BYTES_MAX;
 
 pub(crate) struct SnapshotThread<D: Disk> {
     shared: Arc<Snapshots>,
@@ -54,52 +49,6 @@ pub(crate) enum Step {
 impl<D: Disk> SnapshotThread<D> {
     pub(crate) fn new(shared: Arc<Snapshots>, disk: D) -> Self {
         Self { shared, disk, current: None }
-    }
-
-    /// Writes a snapshot whenever one is requested or due, until the node stops.
-    pub(super) fn run(&mut self, host: &dyn SnapshotHost, old_aof_bytes: u64, growth_min: u64) {
-        let shared = Arc::clone(&self.shared);
-        let mut began = (Instant::now(), 0, 0);
-        let mut failed_at = None::<Instant>;
-        let mut saved_at = Instant::now();
-        while !shared.is_stopping.load(Ordering::SeqCst) {
-            let aof_bytes = old_aof_bytes + shared.aof.written_bytes();
-            let is_due = || {
-                failed_at.is_none_or(|at| at.elapsed() >= SAVE_RETRY)
-                    && (shared.is_due(host, saved_at.elapsed().as_secs())
-                        || shared.must_replace_aof(aof_bytes, growth_min))
-            };
-            let mut step = Ok(());
-            if shared.is_requested.load(Ordering::SeqCst) || !self.is_busy() && is_due() {
-                began = (Instant::now(), host.changes(), aof_bytes);
-                step = getrandom::u64().map_err(io::Error::other).and_then(|run| self.begin(run));
-            }
-            match step.and_then(|()| self.work()) {
-                Ok(Step::Progressed) => {}
-                Ok(Step::Waiting) if self.is_busy() => park_timeout(SNAPSHOT_POLL_INTERVAL),
-                Ok(Step::Waiting) => park_timeout(SAVE_CHECK_INTERVAL),
-                Ok(Step::Published) => {
-                    let (at, changes, aof_bytes) = began;
-                    let took_ms = at.elapsed().as_millis() as u64;
-                    shared.last.took_ms.store(took_ms, Ordering::Relaxed);
-                    shared.last.count.fetch_add(1, Ordering::Relaxed);
-                    shared.last.changes.store(changes, Ordering::Relaxed);
-                    shared.last.aof_bytes.store(aof_bytes, Ordering::Relaxed);
-                    shared.last.wall_ms.store(wall_ms(), Ordering::Relaxed);
-                    (saved_at, failed_at) = (Instant::now(), None);
-                    let bytes = shared.last.bytes.load(Ordering::Relaxed);
-                    tracing::info!(took_ms, bytes, "snapshot written");
-                    shared.report_outcome(Ok(()));
-                }
-                Err(error) => {
-                    tracing::error!(%error, "cannot write a snapshot; keeping the previous one");
-                    self.abandon();
-                    failed_at = Some(Instant::now());
-                    shared.report_outcome(Err(error));
-                }
-            }
-        }
-        self.abandon();
     }
 
     /// Begins a snapshot in place of any that is in progress, and wakes the shards to write their

@@ -1,6 +1,7 @@
 //! The thread that reads the snapshot and the append-only log, and sends them to all shards.
 
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
@@ -8,7 +9,7 @@ use std::time::Instant;
 
 use velodrome_engine::ExpiredRun;
 use velodrome_process::failure::{DAMAGED, Failure, STOPPED, UNUSABLE};
-use velodrome_storage::disk::DataDir;
+use velodrome_storage::disk::Disk;
 use velodrome_storage::recovery::{Damage, FrameChunk, Recovered, clean, recover};
 
 use super::memory::{ExpiryPlanner, NodeUsage};
@@ -45,11 +46,15 @@ pub(crate) struct Reader {
 }
 
 impl Reader {
-    /// A reader, and the input of each shard.
-    pub(crate) fn new(shards: usize, usage: NodeUsage) -> (Self, Vec<ReplayInput>) {
+    /// A reader that runs up to `lead_chunks` ahead of the shards, and the input of each shard.
+    pub(crate) fn new(
+        shards: usize,
+        usage: NodeUsage,
+        lead_chunks: usize,
+    ) -> (Self, Vec<ReplayInput>) {
         let usage = Arc::new(usage);
         let connect = |_| {
-            let (sender, events) = sync_channel(REPLAY_CHUNKS_WAITING_MAX);
+            let (sender, events) = sync_channel(lead_chunks);
             (sender, ReplayInput { events, usage: Arc::clone(&usage) })
         };
         let (shards, inputs) = (0..shards).map(connect).unzip();
@@ -59,13 +64,13 @@ impl Reader {
     /// Reads the data and sends it to all shards, unless the node is stopped meanwhile.
     pub(crate) fn read(
         mut self,
-        data_dir: &DataDir,
+        (disk, path): (&impl Disk, &Path),
         truncates: bool,
         loading: &Loading,
         is_stopped: &mut dyn FnMut() -> bool,
     ) -> Result<Recovered, Failure> {
         let mut last_logged = Instant::now();
-        let read = recover(data_dir, &mut |chunk, bytes| {
+        let read = recover(disk, &mut |chunk, bytes| {
             if is_stopped() {
                 return Err(io::ErrorKind::Interrupted.into());
             }
@@ -77,7 +82,7 @@ impl Reader {
             }
             Ok(())
         });
-        let shown = data_dir.path().display();
+        let shown = path.display();
         let unusable = |error: io::Error| match error.kind() {
             io::ErrorKind::Interrupted => Failure::new(STOPPED, "stopped while loading".into()),
             _ => Failure::new(
@@ -87,7 +92,7 @@ impl Reader {
         };
         let recovered = read.map_err(unusable)?;
         if let Some(Damage { name, frame, .. }) = &recovered.damage {
-            let state = if data_dir.path().join(name).exists() { "damaged" } else { "missing" };
+            let state = if disk.open(name).is_ok() { "damaged" } else { "missing" };
             let text =
                 format!("{shown}/{name} is {state}: frame {frame} was written but cannot be read");
             if !truncates {
@@ -100,7 +105,7 @@ impl Reader {
             tracing::warn!(bytes, "truncated a torn write at the end of the append-only log");
         }
 
-        clean(data_dir, &recovered).map_err(unusable)?;
+        clean(disk, &recovered).map_err(unusable)?;
         self.broadcast(|| ReplayEvent::End { is_intact: recovered.damage.is_none() });
         Ok(recovered)
     }

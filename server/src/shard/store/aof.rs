@@ -49,7 +49,7 @@ impl Store {
         if is_needed != consumers.aof_records.is_some() {
             (consumers.aof_records, self.counted_bytes) = (is_needed.then(Records::default), 0);
         }
-        consumers.logs_renames &= self.snapshot_cursor.next.is_none();
+        consumers.logs_renames &= self.snapshot_cursor.snapshot.is_none();
         consumers.is_recording = is_needed || consumers.replicates;
         self.records_changes |= is_needed;
     }
@@ -57,7 +57,7 @@ impl Store {
     /// Determines whether renames get short records.
     pub(crate) fn review_formats(&mut self) {
         self.engine.effects_mut().logs_renames =
-            self.aof.is_some() && self.snapshot_cursor.next.is_none();
+            self.aof.is_some() && self.snapshot_cursor.snapshot.is_none();
     }
 
     /// Determines whether writes may run in this turn. Returns whether a delay has ended.
@@ -123,10 +123,23 @@ impl Store {
     /// Appends the positions of the groups with logs of their own, and all commit records, to the last
     /// items of a snapshot. The node's log adds the positions of a shared log.
     pub(super) fn save_positions(&self, env: &Env, records: &mut Records) {
-        let Some(cluster) = env.routes.cluster.as_ref().map(|it| it.id) else { return };
-        let positions = self.replication.own_positions(self.replication.hosted);
-        push_positions(cluster, positions, false, records);
-        for group in self.replication.hosted.iter() {
+        let groups = match env.routes.cluster.as_ref().filter(|_| self.replication.me.is_some()) {
+            Some(cluster) => {
+                let positions = self.replication.own_positions(self.replication.hosted);
+                push_positions(cluster.id, positions, false, records);
+                self.replication.hosted
+            }
+            // Until the node has rejoined, its items are still those that it has loaded.
+            None if env.config.is_clustered() => {
+                self.replication
+                    .recovered
+                    .iter()
+                    .for_each(|(log, it)| it.push(*log, records.bytes_mut()));
+                GroupSet::ALL
+            }
+            None => return,
+        };
+        for group in groups.iter() {
             self.ledger().of_group(group).for_each(|it| it.write(env.ctx.wall_offset_ms, records));
         }
     }

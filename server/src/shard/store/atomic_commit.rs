@@ -1,11 +1,13 @@
 //! This shard's part in atomic commits: writes its groups' commit records, and answers for them.
 
 use velodrome_ids::GroupId;
+use velodrome_ring::replication::{Level, Refusal, Replica};
 
 use crate::cluster::ledger::{Record, State, Status};
 use crate::limits::SETTLED_MS_MAX;
 use crate::mail::distributed::{Commit, CommitId, Vote};
 use crate::mail::groups::GroupSet;
+use crate::mail::replication::Change;
 use crate::planted::Bug;
 use crate::shard::env::Env;
 use crate::shard::store::Store;
@@ -51,6 +53,30 @@ impl Store {
         }
         self.log_changes(env);
         participant.prepared = Some(commit.id);
+    }
+
+    /// Undoes the prepared transactions that wait for a quorum which only a learner can complete: their
+    /// uncommitted changes keep it from getting its items. Their records stay, and decide the outcome.
+    pub(crate) fn make_way_for_learners(&mut self, env: &mut Env) {
+        for id in self.participants().ids(|_, it| it.prepared.is_some()) {
+            let participant = self.participants().get(id).expect("it was just listed");
+            let groups = participant.journal().changed_groups();
+            if groups.iter().any(|group| self.needs_learner(env, group)) {
+                self.abort(env, id);
+            }
+        }
+    }
+
+    /// Whether a group has a learner, and no quorum without it.
+    fn needs_learner(&mut self, env: &mut Env, group: GroupId) -> bool {
+        let (now_ms, log) = (env.ctx.now_ms, self.replication.log_of(group));
+        let lacks_quorum = |replica: &mut Replica<Change>| {
+            replica.prepare(now_ms, Level::Quorum) == Err(Refusal::NoQuorum)
+        };
+        let cluster = env.routes.cluster.as_ref();
+        cluster.is_some_and(|it| it.groups[group.index()].configuration.learner.is_some())
+            && self.replication.with_replica((&mut env.log, now_ms), log, lacks_quorum)
+                == Some(true)
     }
 
     /// What these groups know of a transaction.

@@ -94,6 +94,7 @@ impl Store {
     /// wake, among them the owner if there is work left for it.
     pub(crate) fn end_loan(&mut self, env: &mut Env) -> ShardSet {
         self.handover.was_borrowed = true;
+        self.outdate_metrics(env);
         self.hand_over(env);
         let needs_upkeep = self.consumers().has_changed && self.follow_up_changes(env);
         if self.uses_log(env) {
@@ -107,6 +108,14 @@ impl Store {
             woken.insert(self.id);
         }
         woken
+    }
+
+    /// Tells the node that this store may have counted more than it has published.
+    #[inline]
+    pub(crate) fn outdate_metrics(&mut self, env: &Env) {
+        if std::mem::take(&mut self.published.is_current) {
+            env.node_state.gauges[self.id.index()].store_freshness.outdate();
+        }
     }
 
     /// Does a little maintenance. Returns whether the owner must do more, or sooner than it plans.

@@ -212,11 +212,16 @@ impl Store {
     pub(super) fn abort_changes_to(&mut self, env: &mut Env, group: GroupId) {
         let has_changed = |_, it: &Participant| it.journal().decision(group) == Some(Ok(()));
         for id in self.participants().ids(has_changed) {
-            let mut participant = self.participants().take(id).expect("it was just listed");
-            self.roll_back(env, &mut participant);
-            participant.failure = Some(MOVES);
-            self.participants().put(id, participant);
+            self.abort(env, id);
         }
+    }
+
+    /// Undoes a participant's changes. It keeps its locks until its coordinator ends it.
+    pub(super) fn abort(&mut self, env: &mut Env, id: TransactionId) {
+        let mut participant = self.participants().take(id).expect("it takes part");
+        self.roll_back(env, &mut participant);
+        participant.failure = Some(MOVES);
+        self.participants().put(id, participant);
     }
 
     /// Marks a participant's records as committed. They travel with its effects, which must have

@@ -16,6 +16,7 @@
 //! | `atomic_commit` | its part in atomic commits across groups |
 //! | `packed` | the settings of packed types |
 //! | `queues` | reports lists and streams |
+//! | `gauges` | publishes its metrics |
 //! | `handover` | passes from its owner to a borrower and back |
 //! | `aof`, `snapshot` | its files |
 
@@ -25,6 +26,7 @@ mod adoption;
 mod aof;
 mod atomic_commit;
 mod changes;
+mod gauges;
 mod group_logs;
 pub(crate) mod handover;
 mod leases;
@@ -48,6 +50,7 @@ mod wait;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use velodrome_engine::{DATABASES_MAX, TtlEstimates};
 use velodrome_ids::ShardId;
 
 use crate::cluster::ledger::Ledger;
@@ -69,6 +72,7 @@ pub(crate) struct Store {
     /// The shard that owns it.
     id: ShardId,
     handover: Handover,
+    published: Published,
     engine: Engine,
     /// When a delayed memcached `flush_all` is due.
     flush_at_ms: Option<(u8, u64)>,
@@ -101,6 +105,16 @@ pub(crate) struct Store {
     replicable_bytes_max: u64,
 }
 
+/// What a store remembers of its published metrics.
+#[derive(Debug, Default)]
+struct Published {
+    /// A copy of `Gauges::store_freshness`, so that a borrower need not read that.
+    is_current: bool,
+    ttls: TtlEstimates,
+    /// The changes, and the keys with a TTL, at the time of those estimates.
+    ttl_basis: (u64, [u64; DATABASES_MAX]),
+}
+
 impl Store {
     pub(super) fn new(env: &Env, mut engine: Engine) -> Self {
         engine.effects_mut().events.classes = env.config.keyspace_events;
@@ -111,6 +125,7 @@ impl Store {
         let mut store = Self {
             id: env.id,
             handover: Handover::default(),
+            published: Published::default(),
             engine,
             flush_at_ms: None,
             next_flush_warning_ms: 0,

@@ -137,10 +137,14 @@ impl Worker {
         }
     }
 
-    /// The changes that other nodes must learn of.
+    /// Publishes the changes to this node, and returns those that other nodes must learn of.
     pub(crate) fn take_subscription_changes(&mut self, env: &Env) -> Vec<CountChange> {
         self.pubsub.on_sentinel_port.take_changes();
         let mut changes = self.pubsub.subscriptions.take_changes();
+        if !changes.is_empty() {
+            let mut of_node = env.node_state.subscriptions.write();
+            changes.iter().for_each(|change| _ = of_node.apply(change));
+        }
         changes.retain(|change| env.routes.is_clustered() && !is_reserved(&change.name));
         changes
     }

@@ -281,3 +281,27 @@ fn restrictions_hold_for_every_write_with_spread_primaries() {
     let other_key = sim.key_on_node(2);
     Bench::new(sim, tag, other_key).check_every_write();
 }
+
+/// Its own node becomes the primary, and so must judge it again.
+#[test]
+fn a_write_that_has_waited_for_a_failover_obeys_a_later_restriction() {
+    let mut sim = Sim::formed(1);
+    let key = sim.key_on_node(1);
+    let survivors: Vec<_> = (0..sim.nodes.len()).filter(|at| *at != 1).collect();
+    let writers: Vec<_> = survivors.iter().map(|at| sim.connect_to(*at)).collect();
+    let reader = sim.connect_to(0);
+    let impose = |sim: &mut Sim, restriction| {
+        for &at in &survivors {
+            sim.shards_of(at).for_each(|it| it.restrictions.imposed = restriction);
+        }
+    };
+    sim.nodes[1] = None;
+    sim.advance_time(50);
+    writers.iter().for_each(|writer| sim.send(*writer, &format!("SET {key} a")));
+    sim.advance_time(20);
+    impose(&mut sim, Some(Restriction::PausedWrites));
+    sim.advance_time(3000);
+    assert_eq!(sim.request(reader, &format!("EXISTS {key}")), ":0");
+    impose(&mut sim, None);
+    writers.iter().for_each(|writer| assert_eq!(sim.replies(*writer), "+OK"));
+}

@@ -178,6 +178,56 @@ fn short_commands_of_every_route_run_in_borrowed_stores() {
     }
 }
 
+/// The wake-ups and batches of one client, which writes to all shards before each question.
+fn costs_of_question(question: &str, shards: usize) -> (u64, u64) {
+    let pipeline = |rng: &mut SmallRng| {
+        [pipeline("set-16", Popularity::Uniform, rng), vec![question.to_owned()]].concat()
+    };
+    let mut machine =
+        Machine::new(shards, Load { clients: 1, pause_ns: 20_000, lends: true, pipeline });
+    // The first loan of a store wakes its owner, which then ticks.
+    machine.run(30);
+    let counts = machine.run(10);
+    (counts.wake_ups, counts.batches)
+}
+
+#[test]
+fn a_question_about_the_node_wakes_no_idle_shard() {
+    for question in [
+        "INFO",
+        "INFO everything",
+        "INFO keyspace",
+        "SLOWLOG LEN",
+        "SLOWLOG GET",
+        "SLOWLOG RESET",
+        "COMMANDLOG LEN large-reply",
+        "LATENCY LATEST",
+        "LATENCY HISTORY command",
+        "LATENCY HISTOGRAM",
+        "LATENCY DOCTOR",
+        "MEMORY STATS",
+        "MEMORY DOCTOR",
+        "PUBSUB NUMSUB news",
+        "PUBSUB NUMPAT",
+        "PUBSUB CHANNELS",
+    ] {
+        for shards in [4, 32] {
+            assert_eq!(costs_of_question(question, shards), (0, 0), "{question}, {shards} shards");
+        }
+    }
+}
+
+#[test]
+fn a_question_is_sent_only_to_shards_with_active_clients() {
+    let pipeline = |_: &mut SmallRng| vec!["INFO".to_owned()];
+    let mut machine =
+        Machine::new(32, Load { clients: 2, pause_ns: 20_000, lends: true, pipeline });
+    machine.run(10);
+    // Each pipeline ends with a PING, which outdates its shard.
+    let Counts { wake_ups, batches, .. } = machine.run(100);
+    assert!(wake_ups <= 200 && batches <= 200, "{wake_ups} wake-ups, {batches} batches");
+}
+
 #[test]
 fn writes_to_the_counter_that_all_shards_share_have_ceilings() {
     let ceilings = [("set-16", 4, 100), ("set-16", 16, 130), ("job", 4, 670), ("job", 16, 1900)];

@@ -8,11 +8,11 @@ use smallvec::SmallVec;
 use velodrome_commands::{CommandEffects as _, Event, PairLimits};
 use velodrome_control::Operation;
 use velodrome_ids::{ShardId, ShardRange};
+use velodrome_metrics::freshness::{Need, Renewal};
 use velodrome_metrics::merge;
 use velodrome_metrics::slow_log::Measured;
 use velodrome_protocol::command::{
-    AclCommand, Command, ConfigCommand, LatencyCommand, MemcachedCommand, Route, Spec, flags,
-    traits,
+    AclCommand, Command, ConfigCommand, MemcachedCommand, Route, Spec, flags, traits,
 };
 use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoded, Encoder, Proto};
 use velodrome_transactions::{NOT_FROM_SCRIPTS, Position, Reply};
@@ -611,10 +611,19 @@ impl Shard {
             LocalCommand::ChangeIndexes(edit) => {
                 return self.worker.operations_mut().push((ticket, Operation::ChangeIndexes(edit)));
             }
+            LocalCommand::RefreshMetrics { args, is_in_transaction } => {
+                let command = Command::decode(args.all()).expect("the call was decoded");
+                self.list_outdated(admin::need_of(&command), is_in_transaction, &mut reply);
+            }
+            LocalCommand::Answer { args, parts, proto } => {
+                let command = Command::decode(args.all()).expect("the call was decoded");
+                let parts: Vec<_> = parts.iter().map(|part| Encoded(part)).collect();
+                self.answer_question(id, &command, &parts, &mut reply.encoder(proto));
+            }
             LocalCommand::Compose { args, parts, proto } => {
                 let command = Command::decode(args.all()).expect("the call was decoded");
                 let parts: Vec<_> = parts.iter().map(|part| Encoded(part)).collect();
-                self.compose(id, &command, &parts, &mut reply.encoder(proto));
+                self.compose(&command, &parts, &mut reply.encoder(proto));
             }
         }
         self.take_result(id, part, OpResult::reply(reply.bytes));
@@ -653,54 +662,61 @@ impl Shard {
         is_answered
     }
 
-    /// Writes a reply from all shards' parts and this shard's state.
-    fn compose(
+    /// Refreshes the metrics that need no message, and lists the shards that do. The earlier commands of
+    /// a transaction may have outdated any shard without saying so yet.
+    fn list_outdated(&mut self, need: Need, is_in_transaction: bool, reply: &mut Reply) {
+        let mut shards = self.env.routes.local_shards().to_vec();
+        shards.retain(|shard| match is_in_transaction {
+            true => need > Need::Nothing,
+            false => !self.refresh_metrics_of(*shard, need),
+        });
+        // The answer needs the session, which is in use until the transaction has waited for a message.
+        if shards.is_empty() {
+            shards.push(self.env.id);
+        }
+        self.env.metrics.renewal = Renewal::AfterEachTurn;
+        let mut out = reply.encoder(Proto::Resp2);
+        out.array(shards.len());
+        shards.iter().for_each(|shard| out.integer(shard.number().into()));
+    }
+
+    /// Answers a transaction's question about the node.
+    fn answer_question(
         &mut self,
         id: TransactionId,
-        command: &Command<'_>,
-        parts: &[Encoded<'_>],
+        question: &Command<'_>,
+        reports: &[Encoded<'_>],
         out: &mut Encoder<'_>,
     ) {
+        let Transaction { job, recipient, .. } = self.worker.transaction(id);
+        let (caller, recipient) = (job.caller, *recipient);
+        let mut session = match recipient {
+            Recipient::Client { conn, .. } => self.worker.take_session(conn),
+            _ => None,
+        };
+        admin::answer(self, (&caller, session.as_deref_mut()), question, reports, out);
+        session.into_iter().for_each(|session| self.worker.put_session(session));
+        self.env.metrics.renewal = Renewal::AfterThisTurn;
+    }
+
+    /// Writes a reply from all shards' parts and this shard's state.
+    fn compose(&mut self, command: &Command<'_>, parts: &[Encoded<'_>], out: &mut Encoder<'_>) {
         let error = parts.iter().find_map(|part| part.error());
         match (out.memcached(), *command) {
             (Some(_), _) if let Some(error) = error => {
                 out.error(String::from_utf8_lossy(error).trim_end());
             }
-            (Some(form), Command::Memcached(MemcachedCommand::Stats { group })) => {
-                admin::memcached_stats(self, form, group, parts, out.bytes());
+            (Some(form), Command::Memcached(MemcachedCommand::Stats { .. })) => {
+                form.encode_ok("RESET", "", out.bytes());
             }
             (Some(form), _) => {
                 self.store.consumers_mut().counts().add(Event::Flush);
                 form.encode_ok("OK", "", out.bytes());
             }
-            (_, Command::Info { sections }) => {
-                let caller = self.worker.transaction(id).job.caller;
-                let session = match self.worker.transaction(id).recipient {
-                    Recipient::Client { conn, .. } => self.worker.session(conn),
-                    _ => None,
-                };
-                let session = session.as_deref();
-                let is_cluster =
-                    session.is_some_and(|it| admin::is_cluster_enabled(&self.env.config, it));
-                let sentinel = session.map(|it| admin::SentinelView::of(&self.env, it));
-                let sections: Vec<_> = sections.iter().map(<[u8]>::to_vec).collect();
-                let reports = parts.iter().map(|it| it.text());
-                let client = admin::InfoClient {
-                    db: session.map_or(caller.db, Session::db),
-                    is_cluster_enabled: is_cluster,
-                    scope: caller.scope,
-                };
-                admin::info(self, &sections, client, sentinel.as_ref(), reports, out);
-            }
-            (_, Command::Latency(LatencyCommand::Histogram { commands })) => {
-                let names: Vec<_> = commands.iter().map(<[u8]>::to_vec).collect();
-                admin::histograms(self, &names, out);
-            }
             (_, Command::Acl(AclCommand::Log { count })) => {
                 let count = self.env.config.acl_log_entries_max.min(count as usize);
                 merge::newest_unwrapped(parts, count, out);
             }
-            (_, Command::Memory(command)) => admin::memory(self, command, out),
             (_, Command::Cluster(_)) => admin::cluster_stats(self, parts, out),
             _ => unreachable!("{command:?} needs no shard"),
         }

@@ -38,6 +38,7 @@ const RENAMED: &[(&str, &str)] = &[
     ("forwarded", "passed_on"),
     ("requester", "asker"),
     ("knows_requester", "knows_asker"),
+    ("RaftMembership", "Membership"),
     ("GossipId", "Known"),
     ("SharedBytes", "Shared"),
     ("BlockRequest", "Wanted"),

@@ -2,32 +2,21 @@
 
 use std::net::Ipv4Addr;
 use std::path::Path;
-use std::time::Instant;
+use std::sync::Arc;
+use std::time::Duration;
 
 use velodrome_ring::NodeId;
-use velodrome_ring::cluster::{Cluster, Primaries};
+use velodrome_ring::cluster::{Change, Cluster, Primaries};
 
-use super::{DEADLINE, Node, free_ports, is_fully_replicated, is_served_by, three_nodes};
-use crate::local::{LocalNode, lock};
+use super::{Node, free_ports, is_fully_replicated, is_served_by, three_nodes};
 use crate::message::HAS_LEFT;
+use crate::platform::{Platform, System};
+use crate::simulation::{DEADLINE, World};
 use crate::{Operation, default_name};
 
 impl Node {
-    fn local(&self) -> &LocalNode {
-        &self.control.as_ref().expect("it runs").local
-    }
-
-    /// Repeats an operation that fails until the cluster has noticed something.
-    fn insist(&self, operation: impl Fn() -> Operation) {
-        let since = Instant::now();
-        while let Err(reason) = self.operate(operation()) {
-            assert!(since.elapsed() < DEADLINE, "{reason}");
-        }
-    }
-
     fn wait_for_refusal(&self) {
-        let is_refused =
-            || lock(&self.local().waits_for).as_ref().is_some_and(|it| it.contains(HAS_LEFT));
+        let is_refused = || self.local.waits_for().is_some_and(|it| it.contains(HAS_LEFT));
         self.wait("refusal", |observed| {
             assert!(observed.cluster.is_none(), "it serves");
             is_refused().then_some(())
@@ -36,8 +25,8 @@ impl Node {
 }
 
 /// A node that has only itself in `--peers`.
-fn first_node(port: u16, directory: Option<&Path>) -> Node {
-    Node::start("a", port, |setup| {
+fn first_node(world: &World, port: u16, directory: Option<&Path>) -> Node {
+    Node::start(world, "a", port, |setup| {
         setup.peers = vec![setup.info.peer_address.clone()];
         setup.data_dir = directory.map(Path::to_owned);
         setup.primaries = Primaries::Together;
@@ -45,12 +34,13 @@ fn first_node(port: u16, directory: Option<&Path>) -> Node {
 }
 
 /// The nodes that a cluster grows by. Returns once all three vote.
-fn join_two(first: &Node) -> [Node; 2] {
-    let others = ["b", "c"].map(|it| Node::start(it, 0, |it| it.join = vec![first.address()]));
+fn join_two(world: &World, first: &Node) -> [Node; 2] {
+    let others =
+        ["b", "c"].map(|it| Node::start(world, it, 0, |it| it.join = vec![first.address()]));
     for node in others.iter().chain([first]) {
         node.wait_cluster("three replicas", |cluster| is_fully_replicated(cluster, 3));
         node.wait("three voters", |_| {
-            (node.local().context()?.machine.voters().len() == 3).then_some(())
+            (node.local.context()?.machine.voters().len() == 3).then_some(())
         });
     }
     others
@@ -62,44 +52,35 @@ fn leave(name: &str) -> Operation {
 
 #[test]
 fn a_first_node_without_a_directory_stays_out_after_leaving() {
-    let [port] = free_ports();
-    let first = first_node(port, None);
-    let [second, _third] = join_two(&first);
-    second.insist(|| leave("a"));
+    let world = World::new();
+    let [port] = free_ports(&world);
+    let first = first_node(&world, port, None);
+    let [second, _third] = join_two(&world, &first);
+    second.insist(&leave("a"));
     first.wait("end", |observed| observed.exit.clone()?.ok());
     let id = second.wait_cluster("cluster of two", |cluster| is_served_by(cluster, 2)).id;
     drop(first);
-    let mut first = first_node(port, None);
-    // On a stalled machine the call comes late. The node then stops, and its supervisor restarts it.
-    let is_decided = |node: &Node| {
-        node.wait("call", |observed| {
-            let is_waiting = lock(&node.local().waits_for).is_some();
-            (is_waiting || observed.exit.is_some()).then_some(is_waiting)
-        })
-    };
-    if !is_decided(&first) {
-        drop(first);
-        first = first_node(port, None);
-    }
+    let first = first_node(&world, port, None);
     first.wait_for_refusal();
-    second.insist(|| Operation::Stay { node: "a".to_owned() });
+    second.insist(&Operation::Stay { node: "a".to_owned() });
     assert_eq!(first.wait_cluster("return", |cluster| is_served_by(cluster, 3)).id, id);
 }
 
 #[test]
 fn a_first_node_that_was_removed_while_down_founds_no_cluster() {
+    let world = World::new();
     for is_forgotten in [true, false] {
-        let ([port], directory) = (free_ports(), tempfile::tempdir().unwrap());
-        let first = first_node(port, Some(directory.path()));
-        let [second, _third] = join_two(&first);
+        let ([port], directory) = (free_ports(&world), world.new_directory());
+        let first = first_node(&world, port, Some(&directory));
+        let [second, _third] = join_two(&world, &first);
         drop(first);
         second.wait_cluster("failure", |cluster| cluster.nodes[&NodeId::of_name("a")].is_down);
-        second.insist(|| match is_forgotten {
+        second.insist(&match is_forgotten {
             true => Operation::Forget { node: "a".to_owned() },
             false => leave("a"),
         });
         let id = second.wait_cluster("cluster of two", |cluster| is_served_by(cluster, 2)).id;
-        let first = first_node(port, Some(directory.path()));
+        let first = first_node(&world, port, Some(&directory));
         match is_forgotten {
             true => assert_eq!(first.wait_cluster("return", |_| true).id, id),
             false => first.wait_for_refusal(),
@@ -109,49 +90,36 @@ fn a_first_node_that_was_removed_while_down_founds_no_cluster() {
 
 #[test]
 fn an_operation_outlasts_the_crash_of_the_leader() {
-    let mut nodes = three_nodes();
-    let leads = |node: &Node| {
-        let context = node.local().context().expect("a member");
-        context.leader().is_some_and(|(raft_id, _)| raft_id == context.raft_id)
-    };
-    let at = nodes[0].wait("leader", |_| nodes.iter().position(leads));
+    let world = World::new();
+    let mut nodes = three_nodes(&world);
+    let at = nodes.iter().position(Node::is_leader).expect("a leader");
     let dead = nodes.remove(at).name.clone();
-    let since = Instant::now();
-    // It fails only after trying for longer than an election normally takes.
-    if let Err(reason) = nodes[0].operate(leave(&dead)) {
-        assert!(since.elapsed().as_secs() >= 4, "{reason}");
-        return;
-    }
+    nodes[0].operate(leave(&dead)).expect("it waits for the election");
     nodes[0].wait_cluster("cluster of two", |cluster| is_served_by(cluster, 2));
 }
 
 #[test]
 fn a_leave_is_refused_just_after_the_crash_of_another_node() {
-    let mut nodes = three_nodes();
-    let leader = nodes[0].wait("leader", |_| nodes[0].local().context()?.leader()).1.node;
+    let world = World::new();
+    let mut nodes = three_nodes(&world);
+    let leader = nodes[0].wait("leader", |_| nodes[0].local.context()?.raft.leader()).1.node;
     let follower = nodes.iter().position(|it| it.shards.node != leader).expect("there are two");
-    nodes[0].wait("vitals", |_| {
-        let has_own = |it: &Node| lock(&it.local().vitals).has_reported(it.shards.node, DEADLINE);
-        nodes.iter().all(has_own).then_some(())
-    });
+    world.run_for(Duration::from_secs(1));
     let dead = nodes.remove(follower).name.clone();
-    let since = Instant::now();
-    match nodes[0].operate(leave(&nodes[1].name)) {
-        Err(reason) if reason.contains(&format!("node {dead} is down")) => {}
-        // A stalled machine may take longer to notice the crash than the operation waits.
-        outcome => assert!(since.elapsed().as_secs() >= 3, "{outcome:?}"),
-    }
+    let reason = nodes[0].operate(leave(&nodes[1].name)).unwrap_err();
+    assert!(reason.contains(&format!("node {dead} is down")), "{reason}");
 }
 
 #[test]
 fn a_survivor_that_gossip_suspects_is_not_shown_as_down() {
-    let mut nodes = three_nodes();
-    let fourth = Node::start("d", 0, |setup| setup.join = vec![nodes[0].address()]);
+    let world = World::new();
+    let mut nodes = three_nodes(&world);
+    let fourth = Node::start(&world, "d", 0, |setup| setup.join = vec![nodes[0].address()]);
     for node in [&nodes[0], &fourth] {
         node.wait_cluster("four nodes", |it| it.nodes.len() == 4 && it.is_served());
     }
     nodes.truncate(1);
-    let local = nodes[0].local();
+    let local = &nodes[0].local;
     let context = local.context().expect("a member");
     let [b, c, d] = ["b", "c", "d"].map(NodeId::of_name);
     nodes[0].wait("exactly two unreachable nodes", |_| {
@@ -162,14 +130,17 @@ fn a_survivor_that_gossip_suspects_is_not_shown_as_down() {
 
 #[test]
 fn an_empty_node_gives_way_to_a_namesake_with_data() {
-    let ports = free_ports::<3>();
-    let directories = [(); 4].map(|()| tempfile::tempdir().expect("a temporary directory"));
-    let name = |at: usize| default_name(None, &[Ipv4Addr::LOCALHOST.into()], ports[at], &[]);
+    let world = World::new();
+    let ports = free_ports::<3>(&world);
+    let directories = [(); 4].map(|()| world.new_directory());
+    let system: Arc<dyn Platform> = Arc::new(System);
+    let name =
+        |at: usize| default_name(&system, None, &[Ipv4Addr::LOCALHOST.into()], ports[at], &[]);
     let names = [0, 1, 2].map(|at| name(at).expect("it has an address"));
     let start = |name: &str, at: usize, directory: usize| {
-        Node::start(name, ports[at], |setup| {
+        Node::start(&world, name, ports[at], |setup| {
             setup.peers = ports.map(|port| format!("127.0.0.1:{port}")).into();
-            setup.data_dir = Some(directories[directory].path().to_owned());
+            setup.data_dir = Some(directories[directory].clone());
             (setup.is_name_derived, setup.primaries) = (true, Primaries::Together);
         })
     };
@@ -187,4 +158,27 @@ fn an_empty_node_gives_way_to_a_namesake_with_data() {
     for node in moved.iter().chain([&renamed]) {
         assert_eq!(node.wait_cluster("whole cluster again", is_whole).id, id);
     }
+}
+
+#[test]
+fn a_node_that_is_forgotten_before_its_first_entry_joins_again() {
+    let world = World::new();
+    let nodes = three_nodes(&world);
+    let leader = nodes.iter().find(|it| it.is_leader()).expect("a leader");
+    let other = nodes.iter().find(|it| !it.is_leader()).expect("a follower");
+    let port = world.free_port();
+    // The admission comes through the follower, and the entries would come from the leader.
+    nodes.iter().filter(|it| it.port != other.port).for_each(|it| world.cut(it.port, port));
+    let late = Node::start(&world, "d", port, |setup| setup.join = vec![other.address()]);
+    while late.local.member().is_none() {
+        assert!(world.now() < DEADLINE, "it is not admitted");
+        world.run_for(Duration::from_millis(1));
+    }
+    world.cut(other.port, port);
+    let (local, forget) = (leader.local.clone(), Change::Forget(late.shards.node));
+    leader.run(async move { local.commit(forget).await }).expect("there is a quorum");
+    world.run_for(Duration::from_secs(2));
+    assert_eq!(late.context().raft_log.last(), None);
+    world.heal_network();
+    late.wait_cluster("cluster of four", |cluster| is_served_by(cluster, 4));
 }

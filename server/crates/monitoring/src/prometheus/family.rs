@@ -1,9 +1,10 @@
 //! Metric families, in the Prometheus text format and as JSON.
 
 use std::fmt::Write;
+use std::sync::LazyLock;
 
 use serde_json::{Value, json};
-use velodrome_metrics::buckets::{Buckets, lower_bound_us};
+use velodrome_metrics::buckets::{BUCKET_COUNT, Buckets, lower_bound_us};
 
 use self::Kind::{Counter, Gauge, Histogram, Summary};
 
@@ -17,6 +18,14 @@ pub(super) enum Kind {
 
 pub(super) type Labels = Vec<(&'static str, String)>;
 
+/// The lower bound of each bucket as a label, in microseconds and in seconds.
+static BOUNDS: LazyLock<[[String; 2]; BUCKET_COUNT]> = LazyLock::new(|| {
+    std::array::from_fn(|bucket| {
+        let us = lower_bound_us(bucket);
+        [us.to_string(), (us as f64 / 1e6).to_string()]
+    })
+});
+
 /// The families of one scrape, in the order of the output.
 #[derive(Default)]
 pub(super) struct Families(pub(super) Vec<Family>);
@@ -28,7 +37,7 @@ impl Families {
         kind: Kind,
         help: &'static str,
     ) -> &mut Family {
-        self.0.push_mut(Family { name, kind, help, points: Vec::new() })
+        self.0.push_mut(Family { name, kind, help, subjects: Vec::new(), points: Vec::new() })
     }
 
     pub(super) fn counter(&mut self, name: &'static str, help: &'static str) -> &mut Family {
@@ -45,8 +54,20 @@ pub(super) struct Family {
     pub(super) name: &'static str,
     pub(super) kind: Kind,
     pub(super) help: &'static str,
-    /// The name suffix, labels and value of each series.
-    pub(super) points: Vec<(&'static str, Labels, f64)>,
+    /// The labels of each shard, command or other subject. A histogram's series share them.
+    subjects: Vec<Labels>,
+    pub(super) points: Vec<Point>,
+}
+
+/// A series with its value.
+pub(super) struct Point {
+    /// What follows the family's name.
+    suffix: &'static str,
+    /// The index of its subject.
+    subject: usize,
+    /// The label of a bucket or a quantile.
+    last_label: Option<(&'static str, &'static str)>,
+    value: f64,
 }
 
 impl Family {
@@ -60,7 +81,10 @@ impl Family {
     }
 
     pub(super) fn series(&mut self, points: impl IntoIterator<Item = (Labels, f64)>) {
-        self.points.extend(points.into_iter().map(|(labels, value)| ("", labels, value)));
+        for (labels, value) in points {
+            self.subjects.push(labels);
+            self.add("", None, value);
+        }
     }
 
     /// Adds a series for each shard, command or other subject.
@@ -70,18 +94,18 @@ impl Family {
 
     /// Adds a histogram that exposes every `step`th bucket boundary.
     pub(super) fn histogram(&mut self, labels: &Labels, times: &Buckets, sum: f64, step: usize) {
-        let with = |bound: String| [labels, &[("le", bound)][..]].concat();
+        self.subjects.push(labels.clone());
+        let unit = usize::from(self.unit_us() > 1.0);
         let mut calls = 0;
         for (bucket, in_bucket) in times.0.iter().enumerate() {
             if bucket > 0 && bucket % step == 0 {
-                let bound = lower_bound_us(bucket) as f64 / self.unit_us();
-                self.points.push(("_bucket", with(bound.to_string()), calls as f64));
+                self.add("_bucket", Some(("le", &BOUNDS[bucket][unit])), calls as f64);
             }
             calls += in_bucket;
         }
-        self.points.push(("_bucket", with("+Inf".into()), calls as f64));
-        self.points.push(("_sum", labels.clone(), sum));
-        self.points.push(("_count", labels.clone(), calls as f64));
+        self.add("_bucket", Some(("le", "+Inf")), calls as f64);
+        self.add("_sum", None, sum);
+        self.add("_count", None, calls as f64);
     }
 
     /// Adds a summary with these quantiles, each of which comes with its label.
@@ -90,14 +114,33 @@ impl Family {
         labels: &Labels,
         times: &Buckets,
         sum: f64,
-        at: &[(&str, f64)],
+        at: &[(&'static str, f64)],
     ) {
-        for (name, share) in at {
-            let labels = [labels, &[("quantile", (*name).to_owned())][..]].concat();
-            self.points.push(("", labels, times.quantile_us(*share) as f64 / self.unit_us()));
+        self.subjects.push(labels.clone());
+        for &(name, share) in at {
+            self.add(
+                "",
+                Some(("quantile", name)),
+                times.quantile_us(share) as f64 / self.unit_us(),
+            );
         }
-        self.points.push(("_sum", labels.clone(), sum));
-        self.points.push(("_count", labels.clone(), times.calls() as f64));
+        self.add("_sum", None, sum);
+        self.add("_count", None, times.calls() as f64);
+    }
+
+    /// Adds a series of the latest subject.
+    fn add(
+        &mut self,
+        suffix: &'static str,
+        last_label: Option<(&'static str, &'static str)>,
+        value: f64,
+    ) {
+        self.points.push(Point { suffix, subject: self.subjects.len() - 1, last_label, value });
+    }
+
+    fn labels_of(&self, point: &Point) -> impl Iterator<Item = (&'static str, &str)> {
+        let of_subject = self.subjects[point.subject].iter().map(|(name, value)| (*name, &**value));
+        of_subject.chain(point.last_label)
     }
 
     /// The unit of its durations, with which the name ends.
@@ -113,32 +156,67 @@ impl Family {
             Histogram => "histogram",
             Summary => "summary",
         };
-        // Writing to a string cannot fail.
-        let _ = writeln!(out, "# HELP {} {}\n# TYPE {} {kind}", self.name, self.help, self.name);
-        for (suffix, labels, number) in &self.points {
-            let _ = write!(out, "{}{suffix}", self.name);
-            for (at, (name, value)) in labels.iter().enumerate() {
-                let before = if at == 0 { '{' } else { ',' };
-                let value = value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
-                let _ = write!(out, "{before}{name}=\"{value}\"");
+        out.extend(["# HELP ", self.name, " ", self.help, "\n# TYPE ", self.name, " ", kind, "\n"]);
+        for point in &self.points {
+            out.extend([self.name, point.suffix]);
+            let mut has_labels = false;
+            for (name, value) in self.labels_of(point) {
+                out.push(if has_labels { ',' } else { '{' });
+                write_label(name, value, out);
+                has_labels = true;
             }
-            let _ = writeln!(out, "{} {number}", if labels.is_empty() { "" } else { "}" });
+            out.push_str(if has_labels { "} " } else { " " });
+            write_number(point.value, out);
+            out.push('\n');
         }
     }
 
     /// The family as JSON: a number if it is one unlabelled series, otherwise a list of series.
     pub(super) fn json(self) -> Value {
-        if let [(_, labels, number)] = &self.points[..]
-            && labels.is_empty()
+        if let [point] = &self.points[..]
+            && self.labels_of(point).next().is_none()
         {
-            return json!(number);
+            return json!(point.value);
         }
-        let point = |(_, labels, number): (&str, Labels, f64)| {
-            let labels = labels.into_iter().map(|(name, value)| (name, value.into()));
-            Value::from_iter(labels.chain([("value", json!(number))]))
+        let series = |point: &Point| {
+            let labels = self.labels_of(point).map(|(name, value)| (name, value.into()));
+            Value::from_iter(labels.chain([("value", json!(point.value))]))
         };
         // Omit the `_sum` and `_count` series of summaries.
-        let points = self.points.into_iter().filter(|(suffix, ..)| suffix.is_empty());
-        points.map(point).collect()
+        self.points.iter().filter(|point| point.suffix.is_empty()).map(series).collect()
+    }
+}
+
+fn write_label(name: &str, value: &str, out: &mut String) {
+    out.push_str(name);
+    out.push_str("=\"");
+    if value.bytes().any(|byte| matches!(byte, b'\\' | b'"' | b'\n')) {
+        out.push_str(&value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n"));
+    } else {
+        out.push_str(value);
+    }
+    out.push('"');
+}
+
+/// Most values are counts, which are much faster to write as integers.
+fn write_number(value: f64, out: &mut String) {
+    let count = value as u64;
+    // Writing to a string cannot fail.
+    let _ = if count as f64 == value { write!(out, "{count}") } else { write!(out, "{value}") };
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn labels_are_escaped_and_numbers_exact() {
+        let mut all = Families::default();
+        let labels = vec![("key", "a\"b\\c\nd".to_owned()), ("db", "0".to_owned())];
+        all.gauge("g", "Help").series([(labels, 3.0), (Vec::new(), 0.25), (Vec::new(), -2.0)]);
+        let mut text = String::new();
+        all.0[0].write(&mut text);
+        let series = [r#"g{key="a\"b\\c\nd",db="0"} 3"#, "g 0.25", "g -2"].join("\n");
+        assert_eq!(text, format!("# HELP g Help\n# TYPE g gauge\n{series}\n"));
     }
 }
