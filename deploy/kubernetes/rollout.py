@@ -19,7 +19,7 @@ import urllib.request
 
 sys.path.insert(0, str(pathlib.Path(__file__).parents[2] / "tests" / "lib"))
 
-from harness import equal, eventually
+from harness import equal, eventually, join_all
 from node import ServerProcess
 from raw_client import RawClient
 
@@ -164,7 +164,8 @@ def main():
     eventually(is_forgotten, READY_WAIT_MAX_S, "the deleted pod can be forgotten")
     for client in clients:
         client.stop_event.set()
-        client.join()
+    join_all(clients)
+    for client in clients:
         equal(client.failure, None, "a write that failed in spite of retries")
     for pod in pods:
         with RawClient(pod) as conn:

@@ -1,10 +1,11 @@
 """Registers, runs and counts checks.
 
-A check fails by raising, and is skipped by raising `Skipped`. A failure never stops the remaining checks.
+A check fails by raising, in any thread, and is skipped by raising `Skipped`. A failure never stops the remaining checks.
 """
 
 import os
 import sys
+import threading
 import time
 import traceback
 import zlib
@@ -12,6 +13,17 @@ import zlib
 CHECKS = []
 # Random histories for each differential check. Raise it, and set INTEROP_SEED, to search beyond the default cases.
 HISTORIES = int(os.environ.get("INTEROP_HISTORIES", 300))
+THREAD_WAIT_MAX_S = 60
+# The exceptions that have ended threads, until `raise_thread_failures` reports them. Python itself only prints them.
+THREAD_FAILURES = []
+
+
+def record_thread_failure(failure):
+    THREAD_FAILURES.append(failure.exc_value)
+    threading.__excepthook__(failure)
+
+
+threading.excepthook = record_thread_failure
 
 
 class Skipped(Exception):
@@ -58,7 +70,10 @@ class Tally:
     def run(self, name, function, *args):
         started = time.monotonic()
         try:
-            function(*args)
+            try:
+                function(*args)
+            finally:
+                raise_thread_failures()
         except Skipped as reason:
             self.skips.append(name)
             print(f"skipped: {name}: {reason}", flush=True)
@@ -73,11 +88,38 @@ class Tally:
                 print(f"  {name} took {took_s:.1f} s", flush=True)
 
     def close(self):
+        if THREAD_FAILURES:
+            self.run("a thread that outlived its check", raise_thread_failures)
+        if not (self.passes or self.failures or self.skips):
+            sys.exit("no check was selected")
         # Repeated here so that they appear at the end of a long CI log.
         for failure in self.failures:
             print(failure)
         print(f"{len(self.passes)} passed, {len(self.failures)} failed", flush=True)
         sys.exit(1 if self.failures else 0)
+
+
+def raise_thread_failures():
+    """Fails if a thread has raised since the last call. A program without a `Tally` must call this itself."""
+    failures = [THREAD_FAILURES.pop(0) for _ in range(len(THREAD_FAILURES))]
+    if failures:
+        raise AssertionError(f"{len(failures)} thread(s) raised, the first {failures[0]!r}") from failures[0]
+
+
+def run_in_threads(functions):
+    """Runs each function in its own thread. Fails if one raises or hangs."""
+    threads = [threading.Thread(target=function, daemon=True) for function in functions]
+    for thread in threads:
+        thread.start()
+    join_all(threads)
+
+
+def join_all(threads, wait_max_s=THREAD_WAIT_MAX_S):
+    """Waits for the threads to end. Fails if one has raised or hangs."""
+    for thread in threads:
+        thread.join(wait_max_s)
+        assert not thread.is_alive(), f"{thread.name} hangs"
+    raise_thread_failures()
 
 
 def seed(*of):

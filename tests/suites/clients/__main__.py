@@ -21,7 +21,7 @@ PASSWORD = "correct horse"
 FIRST_CONFIG_ONLY = {"benchmark", "celery_results", "cli", "compression", "frameworks", "imports", "ioredis", "migration"}
 FIRST_CONFIG_ONLY |= {"live_migration", "newer_commands"}
 FIRST_CONFIG_ONLY |= {"bloom", "dictionaries", "documents", "kept_databases", "newer_files", "recordings", "search"}
-FIRST_CONFIG_ONLY |= {"acl", "key_statistics", "memcached", "metadata"}
+FIRST_CONFIG_ONLY |= {"acl", "key_statistics", "memcached", "metadata", "sharing"}
 OTHER_CONFIGS_WAIT_MAX_S = 600
 
 
@@ -46,6 +46,17 @@ def configs(options):
     if options.sample is not None:
         pairs = [random.Random(options.sample).choice(pairs)]
     return [NodeConfig(velodrome=options.velodrome, driver=d, shards=n) for d, n in pairs]
+
+
+def selected(only, *, others):
+    """The name, check and arguments of each variant to run, in the first configuration or in the others."""
+    return [
+        (name, check, arguments)
+        for check in harness.CHECKS
+        if not (others and check.module in FIRST_CONFIG_ONLY)
+        for name, arguments in check.variants()
+        if only in name
+    ]
 
 
 class Servers:
@@ -129,26 +140,21 @@ def run_others(process):
 
 def main():
     options = parse_args()
-    others = None
-    if not (options.against_redis or options.quick or options.others):
-        others = subprocess.Popen([sys.executable, "-m", "clients", *sys.argv[1:], "--others"])
     if options.seed is not None:
         os.environ["INTEROP_SEED"] = str(options.seed)
     directory = pathlib.Path(__file__).parent / "checks"
     for path in sorted(directory.glob("*.py")):
         importlib.import_module(f"clients.checks.{path.stem}")
+    others = None
+    if not (options.against_redis or options.quick or options.others) and selected(options.only, others=True):
+        others = subprocess.Popen([sys.executable, "-m", "clients", *sys.argv[1:], "--others"])
     tally = harness.Tally()
     for config in configs(options):
         print(f"== {config}", flush=True)
         servers = Servers(config)
         try:
-            for check in harness.CHECKS:
-                if options.others and check.module in FIRST_CONFIG_ONLY:
-                    continue
-                for name, arguments in check.variants():
-                    if options.only in name:
-                        full_name = f"{name} ({config})"
-                        tally.run(full_name, run_one, servers, check, arguments)
+            for name, check, arguments in selected(options.only, others=options.others):
+                tally.run(f"{name} ({config})", run_one, servers, check, arguments)
         finally:
             servers.close()
     if others:

@@ -14,7 +14,7 @@ import time
 
 import redis
 
-from harness import eventually
+from harness import eventually, join_all
 from node import Cluster
 
 WRITERS = 4
@@ -103,8 +103,7 @@ def one_round(cluster, victim, counters, stop_node):
     finally:
         for writer in writers:
             writer.stop_event.set()
-        for writer in writers:
-            writer.join()
+        join_all(writers)
     for writer_counters in counters:
         check_counters(cluster, writer_counters)
     errors = sorted(error for writer in writers for error in writer.errors)

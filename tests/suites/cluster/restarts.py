@@ -66,6 +66,7 @@ def counting(cluster: Cluster, urls: Mapping[str, str], errors_max: Mapping[str,
         errors = len(seen["errors"])
         print(f"  {library}: {seen['acknowledged']} increments, {errors} errors, longest {seen['stall_s']:.2f} s")
     for library, seen in reports.items():
+        assert seen["acknowledged"], f"{library} has made no increment"
         assert len(seen["errors"]) <= errors_max.get(library, 0), (library, seen["errors"][:5])
         equal(int(cluster[-1].client().get(library)), seen["acknowledged"], library)
 

@@ -134,7 +134,7 @@ def simulate(count):
     )
     passed = re.findall(r"seeds (\d+)\.\.(\d+): (\d+) operations confirmed", done.stdout)
     failed = re.findall(r"replay with (VELODROME_SEED=\d+)", done.stdout)
-    if done.returncode and not failed:
+    if not failed and (done.returncode or not passed):
         sys.exit(done.stdout)
     for seed in failed:
         print(f"  {seed} cargo test --package velodrome-ring --test replication", flush=True)

@@ -21,7 +21,7 @@ from faults.client import Connection, ErrorReply
 from faults.cluster import CLIENT_PORT, RECOVERY_S_MAX, NamespacedCluster, build_bridge, run
 from faults.runner import clock_skew_prefix, mount_small_disks, slow_disk_prefix
 from faults.sickness import full_disk
-from harness import equal, eventually
+from harness import equal, eventually, join_all
 from releases import PREVIOUS, release_binary
 
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
@@ -145,7 +145,7 @@ def writes_through(cluster: NamespacedCluster, node: int) -> Iterator[None]:
         yield
     finally:
         is_done.set()
-        writer.join()
+        join_all([writer], RECOVERY_S_MAX)
 
 
 def forwarded_writes_are_rejected(cluster: NamespacedCluster) -> None:

@@ -23,7 +23,7 @@ from collections.abc import Callable, Iterator
 from faults.client import Connection
 from faults.cluster import CLIENT_PORT, RECOVERY_S_MAX, NamespacedCluster, build_bridge, run
 from faults.runner import mount_small_disks, slow_disk_prefix
-from harness import eventually
+from harness import eventually, join_all
 
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 MEMCACHED_PORT = 11211
@@ -133,7 +133,7 @@ class Experiment:
         try:
             yield
         finally:
-            resume.join()
+            join_all([resume])
         # The nodes must exchange their heartbeats between two stalls.
         self.cluster.require_healthy()
 

@@ -7,6 +7,7 @@ import time
 
 from faults.client import Connection, ErrorReply
 from faults.history import Operation
+from harness import join_all
 
 REGISTERS, COUNTERS = 40, 12
 PIPELINE_DEPTH = 20
@@ -100,8 +101,7 @@ class Load:
 
     def finish(self):
         self.stop_event.set()
-        for thread in self.threads:
-            thread.join(70)
+        join_all(self.threads, 70)
 
 
 def describe_error(error):

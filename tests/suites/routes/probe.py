@@ -74,6 +74,8 @@ class Probe:
         self._node, self._setup = node, setup
         self._thresholds: Mapping[str, int] = {}
         self._deployment = Deployment([node])
+        # Connections to different nodes can have the same address, by which MONITOR could not tell them apart.
+        self._peer_addresses: set[str] = set()
         # One key on each shard.
         self._sentinels = sentinels
         self._shards = [stack.enter_context(self._connect(shard)) for shard in range(node.config.shards)]
@@ -84,6 +86,7 @@ class Probe:
         self._publishers = self._shards + [
             stack.enter_context(self._connect(shard, port=it.port)) for it in peers for shard in range(it.config.shards)
         ]
+        self._peer_addresses = {_client_info(it)["addr"] for it in (*self._peers, *self._publishers)}
         self._admin_address = _client_info(self._admin)["addr"]
         self._watcher = stack.enter_context(self._connect(protocol=3))
         self._subscriber = stack.enter_context(self._connect())
@@ -129,7 +132,8 @@ class Probe:
         with contextlib.ExitStack() as others:
             for _ in range(CONNECTS_MAX):
                 connection = Connection(port or self._node.port, protocol)
-                if int(_client_info(connection).get("core", 0)) == shard:
+                info = _client_info(connection)
+                if int(info.get("core", 0)) == shard and info["addr"] not in self._peer_addresses:
                     return connection
                 others.enter_context(connection)
         raise AssertionError(f"no connection reached shard {shard}")

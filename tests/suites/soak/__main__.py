@@ -266,6 +266,8 @@ def soak(node, options, seed):
         if process.is_alive():
             problems.append(f"{process.name} hangs")
             process.kill()
+        elif process.exitcode:
+            problems.append(f"{process.name} exited with {process.exitcode}")
     while not failures.empty():
         problems.append(failures.get())
     return problems + memory_growth(samples) + (descriptor_leak(node, before) if node.process.is_running() else [])

@@ -8,13 +8,24 @@ from harness import check, equal, eventually
 
 @check
 def tasks_return_results(node):
-    # Imported here, as only this check needs it.
+    url = f"redis://{node.host}:{node.port}"
+    forgotten, stored = run_tasks(broker=f"{url}/1", backend=f"{url}/0")
+    client = node.client()
+    eventually(lambda: client.info("clients")["connected_clients"] < 10, 10, "Celery's connections close")
+    equal(client.exists(f"celery-task-meta-{forgotten}"), 0)
+    assert client.ttl(f"celery-task-meta-{stored}") > 0
+    calls = client.info("commandstats")
+    assert calls["cmdstat_subscribe"]["calls"] > 0 and calls["cmdstat_publish"]["calls"] > 50, calls
+
+
+def run_tasks(broker, backend):
+    """Returns the ids of a task whose result was forgotten, and of one whose result is stored."""
+    # Imported here, as few checks need it.
     from celery import Celery, chord
     from celery.contrib.testing.worker import start_worker
     from kombu import pools
 
-    url = f"redis://{node.host}:{node.port}"
-    app = Celery(broker=f"{url}/1", backend=f"{url}/0", set_as_current=False)
+    app = Celery(broker=broker, backend=backend, set_as_current=False)
     app.conf.update(broker_connection_retry_on_startup=True)
 
     @app.task(name="add")
@@ -43,9 +54,4 @@ def tasks_return_results(node):
     pools.reset()
     app.backend.client.connection_pool.disconnect()
     app.close()
-    client = node.client()
-    eventually(lambda: client.info("clients")["connected_clients"] < 10, 10, "Celery's connections close")
-    equal(client.exists(f"celery-task-meta-{pending[0].id}"), 0)
-    assert client.ttl(f"celery-task-meta-{pending[1].id}") > 0
-    calls = client.info("commandstats")
-    assert calls["cmdstat_subscribe"]["calls"] > 0 and calls["cmdstat_publish"]["calls"] > 50, calls
+    return pending[0].id, pending[1].id

@@ -2,9 +2,8 @@
 
 import contextlib
 import os
-import threading
 
-from harness import check, equal, eventually
+from harness import check, equal, eventually, run_in_threads
 from raw_client import RawClient, encode
 
 CONNECTIONS = 1_000
@@ -51,24 +50,13 @@ def connection_churn_leaks_no_descriptors(node):
 
 @check
 def threads_share_counters(node):
-    failures = []
-
     def work():
-        try:
-            client = node.client()
-            for i in range(300):
-                client.incr("n")
-                client.incr(f"n:{i % 10}")
-        except Exception as error:
-            failures.append(error)
+        client = node.client()
+        for i in range(300):
+            client.incr("n")
+            client.incr(f"n:{i % 10}")
 
-    threads = [threading.Thread(target=work) for _ in range(20)]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join(timeout=60)
-        assert not thread.is_alive(), "a client hangs"
-    assert not failures, failures
+    run_in_threads([work] * 20)
     client = node.client()
     equal(client.get("n"), b"6000")
     equal(sum(map(int, client.mget([f"n:{i}" for i in range(10)]))), 6_000)

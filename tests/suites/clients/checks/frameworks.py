@@ -76,6 +76,10 @@ def redis_py_scripts(node):
 
 @check
 def django_cache(node):
+    use_django_cache(f"redis://{node.host}:{node.port}/1")
+
+
+def use_django_cache(url):
     import django
     from django.conf import settings
     from django.core.cache import caches
@@ -84,10 +88,9 @@ def django_cache(node):
     if not settings.configured:
         settings.configure()
         django.setup()
-    name = f"at-{node.port}"
     backend = "django.core.cache.backends.redis.RedisCache"
-    caches.settings[name] = {"BACKEND": backend, "LOCATION": f"redis://{node.host}:{node.port}/1"}
-    cache = caches[name]
+    caches.settings[url] = {"BACKEND": backend, "LOCATION": url}
+    cache = caches[url]
     cache.set("page", {"title": "Grüße", "views": 3}, 60)
     equal(cache.get("page"), {"title": "Grüße", "views": 3})
     equal((cache.add("page", 1), cache.add("new", 1), cache.get("none", "default")), (False, True, "default"))

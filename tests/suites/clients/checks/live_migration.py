@@ -62,7 +62,12 @@ class Importer:
     def catch_up(self) -> None:
         mark = str(next(self._marks)).encode()
         self.source.set("mark", mark)
-        eventually(lambda: self.target.get("mark") == mark or self.process.poll(), WAIT_MAX_S, "it catches up")
+
+        def has_caught_up() -> bool:
+            assert self.process.poll() is None, self.output()
+            return bool(self.target.get("mark") == mark)
+
+        eventually(has_caught_up, WAIT_MAX_S, "it catches up")
 
     def stop(self, conflicts: set[str]) -> None:
         self.process.send_signal(signal.SIGINT)

@@ -6,7 +6,7 @@ After each step every connection sends a PING, so the messages received before i
 import queue
 
 from clients.checks.differential import Oracle
-from harness import check, equal, eventually
+from harness import check, equal, eventually, join_all
 from raw_client import RawClient, encode, parsed
 
 # One step per line, by connection a, b or c. The requests of a step are pipelined.
@@ -212,5 +212,5 @@ def redis_py_receives_messages(node, protocol):
         equal((found[-1]["pattern"], found[-1]["channel"]), ("log:*", "log:error"))
     finally:
         thread.stop()
-        thread.join(5)
+        join_all([thread])
         pubsub.close()

@@ -9,7 +9,7 @@ import threading
 
 from clients.checks.differential import Oracle
 from clients.checks.pubsub import Clients, words
-from harness import Skipped, check, equal, eventually, seed
+from harness import Skipped, check, equal, eventually, join_all, seed
 from raw_client import RawClient, parsed
 
 # Steps of connections a, b and c; {a} and so on are their ids.
@@ -201,7 +201,7 @@ def redis_py_client_side_caching(node):
     for _ in range(3000):
         c.get(random.choice(keys))
     stop.set()
-    thread.join(5)
+    join_all([thread])
     stored = writer.mget(keys)
     fresh = lambda: [c.get(key) for key in keys] == stored
     eventually(fresh, 2, "the cache matches the server")

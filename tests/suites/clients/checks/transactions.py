@@ -1,10 +1,10 @@
 """Pipelines, MULTI and WATCH through redis-py. Atomicity is checked by results, never by timing."""
 
-import threading
+from functools import partial
 
 from redis.exceptions import ResponseError, WatchError
 
-from harness import check, equal, raises
+from harness import check, equal, raises, run_in_threads
 from raw_client import RawClient
 
 
@@ -99,22 +99,17 @@ def watch(node, protocol):
 @check(protocols=True)
 def optimistic_counters_lose_nothing(node, protocol):
     clients = [node.client(protocol=protocol) for _ in range(4)]
-    failures = []
+
+    def increment(pipe):
+        now = int(pipe.get("n") or 0)
+        pipe.multi()
+        pipe.set("n", now + 1)
 
     def add(client):
-        try:
-            for _ in range(50):
-                client.transaction(
-                    lambda pipe: (lambda now: (pipe.multi(), pipe.set("n", now + 1)))(
-                        int(pipe.get("n") or 0)
-                    ),
-                    "n",
-                )
-        except Exception as error:
-            failures.append(error)
+        for _ in range(50):
+            client.transaction(increment, "n")
 
-    run_all([threading.Thread(target=add, args=(client,)) for client in clients])
-    assert not failures, failures
+    run_in_threads(partial(add, client) for client in clients)
     equal(clients[0].get("n"), b"200")
 
 
@@ -122,7 +117,6 @@ def optimistic_counters_lose_nothing(node, protocol):
 def transactions_over_many_keys_are_atomic(node, protocol):
     keys = [f"account:{i}" for i in range(16)]
     node.client().mset({key: 100 for key in keys})
-    failures = []
 
     def move(offset):
         client = node.client(protocol=protocol)
@@ -142,12 +136,9 @@ def transactions_over_many_keys_are_atomic(node, protocol):
                 for key in order:
                     pipe.get(key)
                 values = pipe.execute()
-            if sum(map(int, values)) != 1_600:
-                failures.append(values)
+            equal(sum(map(int, values)), 1_600, f"a torn read of {values}")
 
-    threads = [threading.Thread(target=move, args=(n,)) for n in range(3)]
-    run_all(threads + [threading.Thread(target=read_balances) for _ in range(2)])
-    assert not failures, f"{len(failures)} torn reads, first {failures[0]}"
+    run_in_threads([*(partial(move, offset) for offset in range(3)), read_balances, read_balances])
     equal(sum(map(int, node.client().mget(keys))), 1_600)
 
 
@@ -160,11 +151,3 @@ def disconnecting_discards_an_open_transaction(node, protocol):
             conn.call("SET", "k", "never")
     equal(node.client().get("k"), None)
     equal(node.client().set("k", "v"), True)
-
-
-def run_all(threads):
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join(timeout=60)
-        assert not thread.is_alive(), "a client hangs"

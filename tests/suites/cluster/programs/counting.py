@@ -12,6 +12,8 @@ from collections.abc import Callable
 import pymemcache  # type: ignore[import-not-found, unused-ignore]
 import redis  # type: ignore[import-not-found, unused-ignore]
 
+from harness import join_all
+
 THREADS = 4
 
 
@@ -67,8 +69,7 @@ def main() -> None:
     print("ready", flush=True)
     sys.stdin.read()
     done.set()
-    for thread in threads:
-        thread.join()
+    join_all(threads)
     print(json.dumps({"acknowledged": len(times), "errors": errors, "stall_s": max(times, default=0)}), flush=True)
     # redis-py would wait for the timer of its last notice.
     os._exit(0)

@@ -14,6 +14,8 @@ from typing import Any
 import redis  # type: ignore[import-not-found, unused-ignore]
 from redis.cache import CacheConfig  # type: ignore[import-not-found, unused-ignore]
 
+from harness import raise_thread_failures
+
 HOSTS = json.loads(os.environ["HOSTS"])
 WAIT_MAX_S = float(os.environ["WAIT_MAX_S"])
 PAUSE_S = 0.04
@@ -174,7 +176,8 @@ def main() -> None:
     with ThreadPoolExecutor(len(cells)) as threads:
         for line in sys.stdin:
             names, token = json.loads(line)
-            reports = threads.map(run, names, [token] * len(names))
+            reports = list(threads.map(run, names, [token] * len(names)))
+            raise_thread_failures()
             print(json.dumps(dict(zip(names, reports, strict=True))), flush=True)
 
 
