@@ -1,6 +1,5 @@
 //! Starts a three-node cluster and reads its slot assignment.
 
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
@@ -9,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use crate::limits::JOIN_WAIT_MAX;
+use crate::server::port::ReservedPort;
 use crate::server::{Kind, Server, poll_until, query};
 use crate::trace::Trace;
 use crate::workload::slot_of;
@@ -82,13 +82,10 @@ pub(crate) fn start_replicated(binary: &Path, core: usize, flags: &[String]) -> 
 
 /// Starts three nodes, each with its own flags, and waits until every group is fully replicated.
 fn start_nodes(binary: &Path, cores: [usize; 3], more: [Vec<String>; 3]) -> Result<[Server; 3]> {
-    // All ports must be known before the first node starts. The kernel chooses them.
-    let ports: Vec<TcpListener> =
-        (0..3).map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).collect::<Result<_, _>>()?;
-    let peers: Vec<SocketAddr> =
-        ports.iter().map(TcpListener::local_addr).collect::<Result<_, _>>()?;
-    drop(ports);
-    let list = peers.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(",");
+    // All ports must be known before the first node starts.
+    let ports = [ReservedPort::new()?, ReservedPort::new()?, ReservedPort::new()?];
+    let peers = ports.each_ref().map(ReservedPort::address);
+    let list = peers.map(|it| it.to_string()).join(",");
     let start = |index: usize, name: &str| {
         let mut flags = vec![
             format!("--node-id={name}"),

@@ -12,7 +12,8 @@ use serde_json::Value;
 use super::nodes::{is_converged, start_three, status};
 use crate::limits::{JOIN_WAIT_MAX, REPLY_WAIT_MAX};
 use crate::protocol::encode_words;
-use crate::server::{Kind, Server, free_address, poll_until, query};
+use crate::server::port::ReservedPort;
+use crate::server::{Kind, Server, poll_until, query};
 use crate::workload::slot_of;
 
 /// The slots of a group migrate together, so one key is representative of its group.
@@ -60,9 +61,10 @@ fn start_fourth(binary: &Path, core: usize, member: &Server) -> Result<Server> {
     let peer = status["nodes"][0]["peer_address"]
         .as_str()
         .context("CLUSTER STATUS has no peer_address")?;
+    let peer_port = ReservedPort::new()?;
     let flags = [
         "--node-id=four".to_owned(),
-        format!("--peer-port={}", free_address()?.port()),
+        format!("--peer-port={}", peer_port.address().port()),
         format!("--join={peer}"),
         "--cluster-port=0".to_owned(),
     ];

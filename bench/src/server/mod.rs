@@ -1,11 +1,12 @@
 //! Starts the servers that are measured: on loopback, pinned to cores, without persistence.
 
+pub(crate) mod port;
 pub mod process;
 pub mod tls;
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -18,6 +19,7 @@ use tempfile::TempDir;
 
 use crate::limits::{MEMCACHED_MEMORY_MIB, OUTPUT_TAIL_LEN_MAX, REPLY_WAIT_MAX, START_WAIT_MAX};
 use crate::protocol::{Protocol, encode_words};
+use crate::server::port::ReservedPort;
 use crate::server::tls::{Certificate, TlsClient};
 use crate::signals;
 
@@ -163,7 +165,8 @@ impl Server {
         cores: &[usize],
         extra_flags: &[String],
     ) -> Result<Server> {
-        let address = free_address()?;
+        let port = ReservedPort::new()?;
+        let address = port.address();
         let dir = TempDir::with_prefix("velodrome-bench-")?;
         let output = File::create(dir.path().join("output"))?;
         let cores: Vec<String> = cores.iter().map(usize::to_string).collect();
@@ -208,7 +211,8 @@ impl Server {
             matches!(kind, Kind::Velodrome | Kind::Redis | Kind::Valkey),
             "{name} cannot be benchmarked with --tls"
         );
-        let address = free_address()?;
+        let port = ReservedPort::new()?;
+        let address = port.address();
         let flags = [extra_flags, &certificate.flags(address.port())].concat();
         let mut server = Server::start(name, kind, program, cores, &flags)?;
         (server.address, server.tls) = (address, Some(certificate.client()));
@@ -273,11 +277,6 @@ impl Drop for Server {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
-}
-
-/// A free loopback address: binds port 0 and releases the port at once.
-pub(crate) fn free_address() -> Result<SocketAddr> {
-    Ok(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?)
 }
 
 /// Polls until `is_done`, or fails on a signal. Returns `false` if that takes longer than `wait_max`.

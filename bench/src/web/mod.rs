@@ -19,8 +19,9 @@ use crate::limits::REPLY_WAIT_MAX;
 use crate::load::{Plan, Stage, Target, run};
 use crate::report::{Output, Record, Table};
 use crate::rounds::{Rounds, median, take_turns};
+use crate::server::port::ReservedPort;
 use crate::server::process::cpu_ns_of;
-use crate::server::{Cores, Kind, Server, free_address, query};
+use crate::server::{Cores, Kind, Server, query};
 use crate::units::seconds;
 
 const MIX: &str = "-c 50 -P 1 --size 100 --read 0.9 --keys 100k";
@@ -62,7 +63,8 @@ impl Web {
     /// If the node fails to start or sends a wrong reply.
     pub fn run(&self) -> Result<()> {
         ensure!(self.rounds > 0, "--rounds must be at least 1");
-        let (http, core) = (free_address()?, self.cores.server_core);
+        let http_port = ReservedPort::new()?;
+        let (http, core) = (http_port.address(), self.cores.server_core);
         let flags = [format!("--http-port={}", http.port())];
         let node = &Server::start("node", Kind::Velodrome, &self.velodrome, &[core], &flags)?;
         let plan =

@@ -1,12 +1,12 @@
 //! Connection lifecycle: refused connects, half-closed streams, resets, and peers that never read.
 
 use std::io::{ErrorKind, Read, Write};
-use std::net::{Shutdown, TcpListener};
+use std::net::{Shutdown, SocketAddr};
 use std::thread;
 use std::time::Duration;
 
 use crate::rig::{Rig, driver, for_each_backend, pattern};
-use socket2::SockRef;
+use socket2::{Domain, SockRef, Socket, Type};
 use velodrome_net::{Address, CloseReason, DriverChoice, Event, Limits, Wait, mono_ns};
 
 #[test]
@@ -45,8 +45,11 @@ fn connects_and_exchanges_data() {
 fn a_refused_connect_is_reported_and_invalidates_its_id() {
     for_each_backend(|choice| {
         let mut rig = Rig::new(choice);
-        let unbound_addr = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        let conn = rig.driver.connect(&Address::Tcp(unbound_addr)).unwrap();
+        // It does not listen, and keeps other tests from its port.
+        let closed = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+        closed.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
+        let address = closed.local_addr().unwrap().as_socket().unwrap();
+        let conn = rig.driver.connect(&Address::Tcp(address)).unwrap();
         let mut events = Vec::new();
         while events.is_empty() {
             events = rig.turn(Wait::Until(Some(mono_ns() + 1_000_000_000)));

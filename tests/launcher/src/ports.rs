@@ -1,8 +1,10 @@
 //! Ports for tests that run in parallel.
 
-use std::net::TcpListener;
+use std::net::SocketAddr;
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
+
+use socket2::{Domain, Socket, Type};
 
 /// Returns an unused port. It is below the ephemeral range (32,768), so the kernel cannot assign it
 /// to an outgoing connection before the server binds it.
@@ -15,6 +17,13 @@ pub fn free_port() -> u16 {
         let port = first.wrapping_add(ATTEMPTS.fetch_add(1, Relaxed).wrapping_mul(41)) % 20_000;
         11_000 + u16::try_from(port).expect("below 20,000")
     });
-    let is_free = |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_ok();
-    ports.take(20_000).find(is_free).expect("a free port")
+    ports.take(20_000).find(|port| is_free(*port)).expect("a free port")
+}
+
+/// The socket must not listen. A child that another test is spawning has a copy of it until its `exec`,
+/// and would accept connections and keep the server from binding.
+fn is_free(port: u16) -> bool {
+    let socket = Socket::new(Domain::IPV4, Type::STREAM, None).expect("a socket");
+    socket.set_reuse_address(true).expect("an option of TCP");
+    socket.bind(&SocketAddr::from(([127, 0, 0, 1], port)).into()).is_ok()
 }
