@@ -645,6 +645,12 @@ impl Cluster {
         group.configuration.copies.iter().filter(|replica| self.is_live(**replica)).count()
     }
 
+    /// Whether most replicas of a group are live.
+    pub(crate) fn has_live_majority(&self, configuration: &Configuration) -> bool {
+        let replicas = &configuration.copies;
+        replicas.iter().filter(|it| self.is_live(**it)).count() > replicas.len() / 2
+    }
+
     /// The number of groups that lack a live primary or a live majority of their replicas, so that
     /// requests for their keys fail. In a planned handover, they only wait.
     #[must_use]
@@ -652,7 +658,7 @@ impl Cluster {
         let is_served = |group: &&Group| {
             let it = &group.configuration;
             it.primary.or(it.regrouping_primary()).or(it.wanted).is_some_and(|it| self.is_live(it))
-                && self.live_replicas(group) > it.copies.len() / 2
+                && self.has_live_majority(it)
         };
         self.groups.len() - self.groups.iter().filter(is_served).count()
     }

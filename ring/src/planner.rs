@@ -146,7 +146,9 @@ impl Planner {
                     Some(view.deposal(primary))
                 }
                 // A regrouping needs a quorum, and would cancel the learner that restores one.
-                Some(_) if regroups && view.has_live_majority() => view.regrouping(),
+                Some(_) if regroups && view.cluster.has_live_majority(view.configuration) => {
+                    view.regrouping()
+                }
                 Some(primary) => {
                     let desired =
                         view.desired_primary(primary, self.spreads(now_ms, &view), &self.vitals);
@@ -327,11 +329,6 @@ impl<'a> GroupView<'a> {
 
     fn is_up(&self, member: Member) -> bool {
         self.cluster.is_live(member)
-    }
-
-    fn has_live_majority(&self) -> bool {
-        let replicas = &self.configuration.copies;
-        replicas.iter().filter(|it| self.is_up(**it)).count() > replicas.len() / 2
     }
 
     /// Whether this replica's node has restarted, left or exceeded the replacement timeout.
