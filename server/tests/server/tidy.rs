@@ -26,7 +26,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("server/crates/git-commit", ""),
     ("server/crates/commands", "collections engine ids protocol ring"),
     ("server/crates/config", "engine protocol ring tuning"),
-    ("server/crates/control", "acl config ids process protocol ring tls"),
+    ("server/crates/control", "acl config ids process protocol ring sample tls"),
     (
         "server/crates/http",
         "acl collections commands config control engine ids metrics monitoring process protocol ring storage tls",

@@ -26,6 +26,15 @@ pub fn every_nth<T>(cases: Vec<T>, stride: usize) -> impl Iterator<Item = T> {
     cases.into_iter().skip(seed().unwrap_or(0) % stride).step_by(stride)
 }
 
+/// The seed of a test that runs only one. Like the cases, it is the same in every run with one `CI_SEED`.
+///
+/// # Panics
+/// If `CI_SEED` is invalid.
+#[must_use]
+pub fn one_seed() -> u64 {
+    seed().unwrap_or(0) as u64
+}
+
 /// `None` for `all`.
 fn seed() -> Option<usize> {
     match std::env::var("CI_SEED").as_deref() {

@@ -142,8 +142,12 @@ impl Deployment {
         let machine = &mut self.machines[at];
         assert!(machine.node.is_none() && !machine.is_lost);
         (machine.failure, machine.is_supervised, machine.observed) = (None, false, None);
-        machine.node =
-            Some(Node::start(&self.world, parse(&flags), machine.disk.clone(), new_name));
+        let node = Node::start(&self.world, parse(&flags), machine.disk.clone(), new_name);
+        if self.setup.mixes_releases && self.world.choose(&[true, false]) {
+            tracing::warn!("{} has the openraft of release 0.4.0", machine.port);
+            node.process.host().use_released_raft();
+        }
+        machine.node = Some(node);
     }
 
     /// The flags that the operator gives a node now. They name no machine that is lost.

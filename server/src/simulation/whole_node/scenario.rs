@@ -41,8 +41,14 @@ struct Summary {
     results: u64,
 }
 
-fn simulate(world: &World, nodes: usize, coverage: &mut Coverage) -> Result<Summary, String> {
-    let setup = Setup::draw(world, nodes);
+fn simulate(
+    world: &World,
+    seed: u64,
+    nodes: usize,
+    coverage: &mut Coverage,
+) -> Result<Summary, String> {
+    // The remainder decides, so that even a sample of a few seeds has both.
+    let setup = Setup { mixes_releases: seed % 5 == 4, ..Setup::draw(world, nodes) };
     tracing::warn!("{setup:?}");
     let deployment = Deployment::new(world, setup)?;
     let mut scenario = Scenario {
@@ -57,7 +63,11 @@ fn simulate(world: &World, nodes: usize, coverage: &mut Coverage) -> Result<Summ
     match world.draw(0..12) {
         0 => scenario.restart_one_by_one()?,
         1 | 2 => scenario.end_many_at_once(),
-        _ => scenario.run_incidents(),
+        3 => {
+            let at = scenario.fail_raft();
+            scenario.run_incidents(Some(at));
+        }
+        _ => scenario.run_incidents(None),
     }
     let Scenario { mut deployment, submitted, .. } = scenario;
     deployment.losses.record_duration(world.now() - began);
@@ -98,8 +108,18 @@ impl Scenario<'_> {
         self.pause();
     }
 
-    fn run_incidents(&mut self) {
-        let mut changed = None;
+    /// Stops Raft at a node, and returns that node at about the time when it restarts Raft.
+    fn fail_raft(&mut self) -> usize {
+        let at = self.draw_machine();
+        let node = self.deployment.node(at);
+        tracing::warn!(now = ?self.world.now(), "Raft fails at {}", node.name());
+        node.process.spawn(node.control().expect("it is a member").fail_raft());
+        self.deployment.run_for(Duration::from_millis(self.world.draw(0..1000)));
+        at
+    }
+
+    /// `changed` is a node whose membership has just changed. It gets the next fault.
+    fn run_incidents(&mut self, mut changed: Option<usize>) {
         for _ in 0..self.world.draw(2..INCIDENTS_MAX + 1) {
             let any = self.draw_machine();
             let at = changed.unwrap_or(self.world.choose(&[
@@ -237,7 +257,7 @@ struct Report {
 fn run(seed: u64, nodes: Option<usize>, planted: Option<Bug>, coverage: &mut Coverage) -> Report {
     let world = World::from_seed(seed, planted);
     let nodes = nodes.unwrap_or(world.choose(&SIZES));
-    let outcome = catch_unwind(AssertUnwindSafe(|| simulate(&world, nodes, coverage)));
+    let outcome = catch_unwind(AssertUnwindSafe(|| simulate(&world, seed, nodes, coverage)));
     let outcome = outcome.unwrap_or_else(|_| Err("it has panicked".to_owned()));
     Report { outcome, simulated: world.now(), trace: world.trace() }
 }

@@ -55,6 +55,8 @@ pub(super) struct Setup {
     pub(super) storage: Storage,
     /// Each start of a node draws its number of shards, up to this one.
     pub(super) shards_max: u64,
+    /// Each start draws the version of openraft too: the latest, or that of release 0.4.0.
+    pub(super) mixes_releases: bool,
     /// Further settings of all nodes.
     pub(super) settings: Vec<(&'static str, &'static str)>,
 }
@@ -62,7 +64,15 @@ pub(super) struct Setup {
 impl Setup {
     /// Nodes of one shard, with the default settings.
     pub(super) fn plain(nodes: usize, origin: Origin, storage: Storage) -> Setup {
-        Setup { nodes, origin, is_named: true, storage, shards_max: 1, settings: Vec::new() }
+        Setup {
+            nodes,
+            origin,
+            is_named: true,
+            storage,
+            shards_max: 1,
+            mixes_releases: false,
+            settings: Vec::new(),
+        }
     }
 
     pub(super) fn draw(world: &World, nodes: usize) -> Setup {
@@ -85,6 +95,7 @@ impl Setup {
                 Storage::SyncedLog,
             ]),
             shards_max: world.choose(&[1, 2, 2, 3]),
+            mixes_releases: false,
             settings,
         }
     }

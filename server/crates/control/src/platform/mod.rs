@@ -98,6 +98,12 @@ pub trait Platform: Send + Sync {
     fn is_planted(&self, _: Bug) -> bool {
         false
     }
+
+    /// Whether a test has this process run the openraft of release 0.4.0.
+    #[cfg(feature = "simulation")]
+    fn has_released_raft(&self) -> bool {
+        false
+    }
 }
 
 /// Bugs that the simulation plants, to prove that its seeds would find them.

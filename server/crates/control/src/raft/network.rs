@@ -19,18 +19,24 @@ use crate::local::LocalNode;
 use crate::message::{Request, Response};
 
 /// Raft's backoff for an unreachable node. The default of up to a second would delay rejoins.
-const UNREACHABLE_BACKOFF: Duration = Duration::from_millis(100);
+pub(super) const UNREACHABLE_BACKOFF: Duration = Duration::from_millis(100);
 
 pub(super) struct Network {
     pub(super) local: Arc<LocalNode>,
     pub(super) cluster: u128,
 }
 
+impl Network {
+    pub(super) fn client(&self, target: u64, node: &RaftNode) -> RaftClient {
+        RaftClient { local: self.local.clone(), cluster: self.cluster, target, node: node.clone() }
+    }
+}
+
 impl RaftNetworkFactory<Types> for Network {
     type Network = RaftClient;
 
     async fn new_client(&mut self, target: u64, node: &RaftNode) -> RaftClient {
-        RaftClient { local: self.local.clone(), cluster: self.cluster, target, node: node.clone() }
+        self.client(target, node)
     }
 }
 
@@ -43,17 +49,23 @@ pub(super) struct RaftClient {
 }
 
 impl RaftClient {
-    /// openraft leaves the time limit to its network.
-    async fn send(&self, rpc: Rpc, option: &RPCOption) -> Result<Response, Unreachable<Types>> {
+    pub(super) async fn call(&self, rpc: Rpc, time_limit: Duration) -> io::Result<Response> {
+        let since = Instant::now();
         let request = Request::Raft { cluster: self.cluster, to: self.target, rpc };
         let peer = self.local.peer(self.node.node, &self.node.address);
-        let error = match timeout(option.hard_ttl(), peer.call(request)).await {
-            Ok(Ok(Response::Failed(reason))) => io::Error::other(reason),
-            Ok(Ok(response)) => return Ok(response),
-            Ok(Err(error)) => error,
-            Err(elapsed) => elapsed.into(),
-        };
-        Err(Unreachable::new(&error))
+        let response = timeout(time_limit, peer.call(request)).await??;
+        if let Response::Failed(reason) = response {
+            return Err(io::Error::other(reason));
+        }
+        if matches!(response, Response::Append(_)) {
+            self.local.lag.record(since.elapsed());
+        }
+        Ok(response)
+    }
+
+    /// openraft leaves the time limit to its network.
+    async fn send(&self, rpc: Rpc, option: &RPCOption) -> Result<Response, Unreachable<Types>> {
+        self.call(rpc, option.hard_ttl()).await.map_err(|error| Unreachable::new(&error))
     }
 }
 
@@ -76,11 +88,9 @@ impl RaftNetworkV2<Types> for RaftClient {
             entries: request.entries.into_iter().map(Into::into).collect(),
             leader_commit: request.leader_commit.map(Into::into),
         };
-        let since = Instant::now();
         let Response::Append(response) = self.send(Rpc::Append(request), &option).await? else {
             return Err(unexpected_response().into());
         };
-        self.local.lag.record(since.elapsed());
         Ok(match response {
             AppendEntriesResponse::Success => Ok(last),
             AppendEntriesResponse::PartialSuccess(accepted) => Ok(accepted.map(Into::into)),

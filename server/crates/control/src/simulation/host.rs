@@ -32,6 +32,7 @@ pub struct Host {
     machine: u16,
     wall_offset_ms: AtomicI64,
     is_stop_requested: AtomicBool,
+    has_released_raft: AtomicBool,
     disk: Arc<Disk>,
     shared: Arc<Shared>,
 }
@@ -50,6 +51,7 @@ impl Host {
             machine,
             wall_offset_ms: 0.into(),
             is_stop_requested: false.into(),
+            has_released_raft: false.into(),
             disk: Arc::new(disk),
             shared,
         }
@@ -57,6 +59,11 @@ impl Host {
 
     pub(super) fn machine(&self) -> u16 {
         self.machine
+    }
+
+    /// Makes the process run the openraft of release 0.4.0. Call it before the first step.
+    pub fn use_released_raft(&self) {
+        self.has_released_raft.store(true, Relaxed);
     }
 
     /// Sets by how much its wall clock is wrong.
@@ -192,6 +199,11 @@ impl Platform for Host {
 
     fn is_planted(&self, bug: Bug) -> bool {
         self.shared.planted == Some(bug)
+    }
+
+    #[cfg(feature = "simulation")]
+    fn has_released_raft(&self) -> bool {
+        self.has_released_raft.load(Relaxed)
     }
 }
 

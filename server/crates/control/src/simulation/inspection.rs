@@ -7,8 +7,9 @@ use velodrome_ring::replication::Member;
 
 use crate::ControlHandle;
 
-/// The states of the membership in which a process can be for a while.
-pub const MEMBERSHIP_STATES: [&str; 9] = [
+/// The states of the membership in which a process can be for a while. `Admitted` waits for nothing.
+pub const MEMBERSHIP_STATES: [&str; 11] = [
+    "Loading",
     "Discovering",
     "Joining",
     "Founding",
@@ -16,6 +17,7 @@ pub const MEMBERSHIP_STATES: [&str; 9] = [
     "Rejoining",
     "Member",
     "Recovering",
+    "Erasing",
     "Left",
     "Ended",
 ];
@@ -45,6 +47,13 @@ impl ControlHandle {
     /// The term of its vote, while Raft runs.
     pub fn raft_term(&self) -> Option<u64> {
         self.local.context().map(|context| context.raft.vote().leader_id.term)
+    }
+
+    /// Stops its Raft node, as a fatal error of the library would.
+    pub async fn fail_raft(self) {
+        if let Some(context) = self.local.context() {
+            context.raft.shutdown().await;
+        }
     }
 
     /// The Raft voters, if this node takes itself for their leader.

@@ -73,12 +73,12 @@ pub struct Process {
 }
 
 impl World {
-    /// A world from `VELODROME_SEED`, or else from any seed.
+    /// A world from `VELODROME_SEED`, or else from `CI_SEED`.
     #[cfg(test)]
     pub(crate) fn new() -> World {
         let seed = match std::env::var("VELODROME_SEED") {
             Ok(seed) => seed.parse().expect("a seed is a number"),
-            Err(_) => getrandom::u64().expect("random numbers"),
+            Err(_) => velodrome_sample::one_seed(),
         };
         println!("VELODROME_SEED={seed}");
         World::from_seed(seed, None)
