@@ -88,6 +88,8 @@ pub const SILENCE_MS_MAX: u64 = 1000;
 pub const ISOLATION_MS_MAX: u64 = 2000;
 /// How long a request waits for acknowledgements before its outcome is uncertain.
 pub const WAIT_MS_MAX: u64 = 1000;
+/// How long a replica waits for the configuration of a primary that it already follows.
+pub const UNLISTED_MS_MAX: u64 = 2000;
 /// How long a handover pauses writes until the next primary has caught up.
 pub const DRAIN_MS_MAX: u64 = 50;
 /// How long it then keeps them paused until Raft has committed the handover, which takes an fsync

@@ -6,7 +6,7 @@ use super::follower::Follower;
 use super::primary::{Primary, Refusal};
 use super::{
     Action, BEAT_MS, Configuration, Leases, Level, Member, Message, Prefetch, Proposal,
-    QUIET_BEAT_MS, Standing, Version, WAIT_MS_MAX, Weight,
+    QUIET_BEAT_MS, Standing, UNLISTED_MS_MAX, Version, WAIT_MS_MAX, Weight,
 };
 
 /// The replica of one group on one node.
@@ -19,6 +19,9 @@ pub struct Replica<E> {
     /// The lowest epoch whose messages are still accepted.
     promised: u32,
     revision: u64,
+    /// The last epoch whose primary a configuration has named.
+    served_epoch: u32,
+    unlisted: Option<UnlistedPrimary>,
     /// The time of the last heartbeat. `None` if the next is due immediately.
     heartbeat_ms: Option<u64>,
     /// The last primary that this replica has followed.
@@ -34,6 +37,26 @@ pub struct Replica<E> {
     keeps_backlog: bool,
     role: Role<E>,
     pool: BacklogPool,
+}
+
+/// A primary whose messages have arrived before its configuration.
+///
+/// If Raft loses that configuration in a forced quorum, this replica has promised an epoch that the group
+/// has not reached, and takes no part in it. It therefore seals the group until that is past the epoch.
+/// If its configuration is merely outdated, the proposal has no effect.
+#[derive(Debug)]
+struct UnlistedPrimary {
+    member: Member,
+    epoch: u32,
+    since_ms: u64,
+}
+
+impl UnlistedPrimary {
+    /// Whether a configuration names this primary, or is past its epoch.
+    fn is_covered_by(&self, configuration: &Configuration) -> bool {
+        configuration.epoch > self.epoch
+            || configuration.epoch == self.epoch && configuration.primary == Some(self.member)
+    }
 }
 
 #[derive(Debug)]
@@ -59,6 +82,8 @@ impl<E: Clone + Weight> Replica<E> {
             me,
             promised: 0,
             revision: 0,
+            served_epoch: 0,
+            unlisted: None,
             heartbeat_ms: None,
             followed: None,
             report: None,
@@ -180,6 +205,10 @@ impl<E: Clone + Weight> Replica<E> {
         self.revision = configuration.revision;
         self.report = None;
         let sealed = configuration.primary.is_none();
+        if !sealed {
+            self.served_epoch = configuration.epoch;
+        }
+        self.unlisted.take_if(|primary| primary.is_covered_by(configuration));
         self.is_regrouping = sealed && configuration.regrouping_primary().is_some();
         if !(sealed && planted(Fault::NoSeal)) {
             self.promise(configuration.epoch, actions);
@@ -243,6 +272,11 @@ impl<E: Clone + Weight> Replica<E> {
         if !matches!(message, Message::Ack { .. }) {
             self.promise(message.epoch(), actions);
             (self.followed, self.report_from_ms) = (Some(from), 0);
+            if self.promised > self.served_epoch {
+                let since_ms = self.unlisted.as_ref().map_or(now_ms, |it| it.since_ms);
+                self.unlisted =
+                    Some(UnlistedPrimary { member: from, epoch: self.promised, since_ms });
+            }
         }
         match &mut self.role {
             Role::Follower(follower, backlog) => {
@@ -461,6 +495,9 @@ impl<E: Clone + Weight> Replica<E> {
         let heartbeat = self.is_beat_due(now_ms);
         if heartbeat {
             self.heartbeat_ms = Some(now_ms);
+            if self.unlisted.as_ref().is_some_and(|it| now_ms >= it.since_ms + UNLISTED_MS_MAX) {
+                actions.push(Action::Propose(Proposal::Seal { revision: self.revision }));
+            }
             let may_report = now_ms >= self.report_from_ms || planted(Fault::EarlyReport);
             let report = self.report.clone().filter(|_| may_report);
             actions.extend(report.map(Action::Propose));

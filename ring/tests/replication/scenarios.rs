@@ -7,7 +7,7 @@ use velodrome_ring::NodeId;
 use crate::replication::{
     Action, BACKLOG_EFFECTS_MAX, BEAT_MS, BacklogPool, Configuration, Fault, LEASE_MARGIN_MS,
     LEASE_MS, Learner, Leases, Level, Member, Message, Outcome, Proposal, Refusal, Replica,
-    SEAL_MS_MAX, Weight, plant,
+    SEAL_MS_MAX, UNLISTED_MS_MAX, Weight, plant,
 };
 
 /// An effect of this many bytes.
@@ -123,8 +123,13 @@ impl Harness {
 
     fn commit(&mut self, command: Proposal, informed: &[usize]) {
         assert!(self.configuration.apply(command), "the proposal has an effect");
+        self.inform(informed);
+    }
+
+    /// Gives these nodes the current configuration.
+    fn inform(&mut self, nodes: &[usize]) {
         let configuration = self.configuration.clone();
-        for &node in informed {
+        for &node in nodes {
             let leases = Leases::default();
             self.step(node, |replica, out| replica.configure(&configuration, &leases, out));
         }
@@ -374,6 +379,30 @@ fn replicas_resynchronise_in_turn_but_do_not_wait_for_a_stuck_one() {
     assert!(harness.is_mixed(1) && harness.is_mixed(2));
     // An election ends even if all stores are mixed.
     harness.fail_over([1, 2]);
+}
+
+/// Node 0 follows a new primary without having its configuration, and then a forced quorum loses that.
+#[test]
+fn a_group_skips_an_epoch_that_raft_has_lost() {
+    let mut harness = Harness::new();
+    let kept = harness.configuration.clone();
+    let primary = harness.fail_over([1, 2]);
+    harness.exchange(&[0, primary]);
+    let lost_epoch = std::mem::replace(&mut harness.configuration, kept).epoch;
+    for node in [1, 2] {
+        harness.replicas[node] = Replica::new(member(node));
+    }
+    harness.proposed.clear();
+    for _ in 0..3 * UNLISTED_MS_MAX / BEAT_MS {
+        harness.end_turns(&[0, 1, 2]);
+        for proposal in std::mem::take(&mut harness.proposed) {
+            if harness.configuration.apply(proposal) {
+                harness.inform(&[0, 1, 2]);
+            }
+        }
+    }
+    assert!(harness.replicas[0].is_primary());
+    assert_eq!(harness.configuration.epoch, lost_epoch + 1);
 }
 
 #[test]
