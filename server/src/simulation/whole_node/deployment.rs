@@ -10,7 +10,7 @@ use velodrome_control::platform::Platform;
 use velodrome_control::simulation::World;
 use velodrome_ids::GroupId;
 use velodrome_process::failure::Failure;
-use velodrome_ring::cluster::{Cluster, Group, NodeState};
+use velodrome_ring::cluster::{Cluster, NodeState};
 use velodrome_ring::planner::Progress;
 use velodrome_storage::disk::{AOF, Disk, first_frame_of};
 
@@ -251,16 +251,31 @@ impl Deployment {
         }
         let is_new = |now: &Arc<Cluster>| observed.as_ref().is_none_or(|it| !Arc::ptr_eq(it, now));
         let Some(cluster) = node.cluster().filter(is_new) else { return };
+        *observed = Some(cluster.clone());
         self.losses.record_state(&cluster);
         if !self.states.contains_key(&(cluster.id, cluster.revision)) {
             tracing::debug!(now = ?self.world.now(), "{}", describe_state(&cluster));
+            self.forgotten_in(&cluster).into_iter().for_each(|at| self.losses.record_forgotten(at));
         }
         if *self.states.entry((cluster.id, cluster.revision)).or_insert_with(|| cluster.clone())
             != cluster
         {
             self.fork = Some(cluster.revision);
         }
-        *observed = Some(cluster);
+    }
+
+    /// The machines of the nodes that a new state has removed while they were down, and not leaving.
+    fn forgotten_in(&self, cluster: &Cluster) -> Vec<usize> {
+        let mut earlier = self.states.range((cluster.id, 0)..(cluster.id, cluster.revision));
+        let Some((_, before)) = earlier.next_back() else { return Vec::new() };
+        let removed = before.nodes.iter().filter(|(node, _)| !cluster.nodes.contains_key(node));
+        let forgotten = removed.map(|(_, it)| it).filter(|it| it.is_down && !it.is_leaving);
+        let machine_of = |node: &NodeState| {
+            let has_address =
+                |it: &Machine| node.info.peer_address.ends_with(&format!(":{}", it.port));
+            self.machines.iter().position(has_address)
+        };
+        forgotten.filter_map(machine_of).collect()
     }
 
     pub(super) fn run_for(&mut self, time: Duration) {
@@ -380,15 +395,33 @@ impl Deployment {
             )
         };
         let nodes: Vec<_> = self.running().map(describe).collect();
-        let state = self.running().find_map(Node::cluster).map(|it| describe_state(&it));
+        let state = self.running().find_map(Node::cluster);
+        if let Some(group) = state.as_deref().map(weakest_group) {
+            for node in self.running() {
+                tracing::debug!(
+                    "weakest group at {}: {}",
+                    node.name(),
+                    node.describe_replica(group)
+                );
+            }
+        }
+        let state = state.map(|it| describe_state(&it));
         format!("at {:?}: {cluster:?}; {nodes:?}; {state:?}", self.world.now())
     }
 }
 
-/// The members, and the group that is closest to failing.
+/// The group that is closest to failing.
+fn weakest_group(cluster: &Cluster) -> GroupId {
+    let rank = |id: &GroupId| {
+        let group = &cluster.groups[id.index()];
+        (group.configuration.primary.is_some(), cluster.live_replicas(group))
+    };
+    GroupId::all().min_by_key(rank).expect("there are groups")
+}
+
+/// The members, and the weakest group.
 fn describe_state(cluster: &Cluster) -> String {
-    let rank = |it: &&Group| (it.configuration.primary.is_some(), cluster.live_replicas(it));
-    let weakest = cluster.groups.iter().min_by_key(rank).map(|it| &it.configuration);
+    let weakest = &cluster.groups[weakest_group(cluster).index()].configuration;
     let describe = |it: &NodeState| {
         let flags =
             [(it.is_down, " down"), (it.is_leaving, " leaving"), (it.is_yielding, " yielding")];

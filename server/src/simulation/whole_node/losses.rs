@@ -20,6 +20,8 @@ pub(super) struct Losses {
     members_min: usize,
     allows_unclean_failovers: bool,
     has_had_full_disk: bool,
+    /// A node has lost writes that it had stored.
+    has_had_gap: bool,
     /// How often a node has lost its Raft log.
     raft_logs: usize,
     /// Why acknowledged writes may be lost.
@@ -76,6 +78,12 @@ impl Losses {
         self.review();
     }
 
+    /// The operator has given up a node's replicas, whether or not it still has them.
+    pub(super) fn record_forgotten(&mut self, at: usize) {
+        self.gaps.insert(at, Gap::Any);
+        self.review();
+    }
+
     pub(super) fn record_full_disk(&mut self) {
         self.has_had_full_disk = true;
     }
@@ -92,6 +100,7 @@ impl Losses {
     }
 
     fn review(&mut self) {
+        self.has_had_gap |= self.gaps.values().any(|gap| *gap == Gap::Any);
         let tolerated = usize::from(self.replicas_min > 1);
         if self.gaps.len() > tolerated && self.gaps.values().any(|gap| *gap == Gap::Any) {
             self.excuse.get_or_insert("a majority of a key's replicas may have lost it");
@@ -103,9 +112,10 @@ impl Losses {
         self.excuse
     }
 
-    /// Whether a read may have seen a write that no disk had yet, as durability.md allows without replicas.
+    /// Whether a read may have seen a write that its primary could not store, as durability.md allows, and
+    /// that no other replica has kept.
     pub(super) fn allows_early_reads(&self) -> bool {
-        self.replicas_min == 1 && self.has_had_full_disk
+        self.has_had_full_disk && (self.replicas_min == 1 || self.has_had_gap)
     }
 
     /// Whether a majority of the voters may have lost their Raft logs, and so committed entries.

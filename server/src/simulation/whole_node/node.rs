@@ -12,7 +12,7 @@ use velodrome_config::Config;
 use velodrome_control::ControlHandle;
 use velodrome_control::platform::Platform;
 use velodrome_control::simulation::{Process, World};
-use velodrome_ids::ShardId;
+use velodrome_ids::{GroupId, ShardId};
 use velodrome_net::ConnId;
 use velodrome_process::failure::Failure;
 use velodrome_ring::cluster::Cluster;
@@ -224,6 +224,17 @@ impl Node {
         self.threads.borrow_mut().turns.iter_mut().any(|turn| {
             !turn.shard.store.participants().ids(|_, it| it.prepared.is_some()).is_empty()
         })
+    }
+
+    /// The state of its replica of a group that has its own log, and of the transactions in that store.
+    pub(super) fn describe_replica(&self, group: GroupId) -> String {
+        let turns = &mut self.threads.borrow_mut().turns;
+        let described = turns.iter_mut().find_map(|turn| {
+            let transactions = turn.shard.store.participants().ids(|_, _| true).len();
+            let replica = turn.shard.store.replication().replica(group)?;
+            Some(format!("{transactions} transactions, {replica:?}"))
+        });
+        described.unwrap_or_default()
     }
 
     /// The items of all its replicas.

@@ -105,8 +105,11 @@ impl Operator<'_> {
         Ok(())
     }
 
-    /// Does what a node asks for that is in no cluster.
+    /// Does what a node asks for that is in no cluster, or cannot find its own.
     fn end_wait(&mut self, at: usize) {
+        if self.is_stranded(at) {
+            return self.deployment.stop(at, Fate::Crashed);
+        }
         let node = self.deployment.node(at);
         let Some(reason) = node.waits_for() else { return };
         let name = node.name().to_owned();
@@ -129,6 +132,24 @@ impl Operator<'_> {
                 format!("readmitting {name}"),
             );
         }
+    }
+
+    /// Whether a node was removed, and all others have moved to addresses that it does not know. It reports
+    /// that it has no leader, and needs a restart with the current `--peers`.
+    fn is_stranded(&self, at: usize) -> bool {
+        let (deployment, node) = (&*self.deployment, self.deployment.node(at));
+        let Some(cluster) = node.cluster() else { return false };
+        let members = cluster.nodes.values().map(|it| it.info.peer_address.clone());
+        let configured = node.config().peers.iter().chain(&node.config().join);
+        let known: Vec<_> = members.chain(configured.map(ToString::to_string)).collect();
+        let is_unconnected = |other: &Node| {
+            let names = other.control().map(|it| it.member_names()).unwrap_or_default();
+            !known.contains(&format!("127.0.0.1:{}", other.config().peer_port()))
+                && !names.is_empty()
+                && names.iter().all(|name| name != node.name())
+        };
+        let mut others = deployment.running().filter(|it| it.name() != node.name()).peekable();
+        others.peek().is_some() && others.all(is_unconnected)
     }
 
     /// Forgets a member that `velodrome cluster status` shows at some node, and that no machine runs.

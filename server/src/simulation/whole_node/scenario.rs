@@ -47,7 +47,7 @@ fn simulate(
     nodes: usize,
     coverage: &mut Coverage,
 ) -> Result<Summary, String> {
-    // The remainder decides, so that even a sample of a few seeds has both.
+    // The seed's remainder decides, so that even a sample of a few seeds has both.
     let setup = Setup { mixes_releases: seed % 5 == 4, ..Setup::draw(world, nodes) };
     tracing::warn!("{setup:?}");
     let deployment = Deployment::new(world, setup)?;
@@ -63,7 +63,7 @@ fn simulate(
     match world.draw(0..12) {
         0 => scenario.restart_one_by_one()?,
         1 | 2 => scenario.end_many_at_once(),
-        3 => {
+        _ if seed % 20 == 8 => {
             let at = scenario.fail_raft();
             scenario.run_incidents(Some(at));
         }
