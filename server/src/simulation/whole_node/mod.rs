@@ -11,6 +11,7 @@
 //! | `recovery.rs` | the operator's cures, and what must hold after them |
 //! | `coverage.rs` | the crossings that the seeds have reached |
 //! | `restarts.rs`, `scripted.rs` | every restart of up to five nodes, and single cases |
+//! | `shared_state.rs` | snapshots of the Raft log, and changing passwords |
 
 mod client;
 mod coverage;
@@ -26,3 +27,4 @@ mod restarts;
 mod scenario;
 mod scripted;
 mod setup;
+mod shared_state;
