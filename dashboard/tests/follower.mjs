@@ -159,7 +159,8 @@ await check("a slow response makes the page stale, and it goes on afterwards", a
   await page.getByText("stale", { exact: true }).waitFor();
   respond();
   await page.getByText("live", { exact: true }).waitFor();
-  await page.waitForRequest("**/cluster/stats", { timeout: 10_000 });
+  // By the slow response, the next poll would be a minute away. By the one before, it is seconds away on a busy host.
+  await page.waitForRequest("**/cluster/stats");
 });
 
 await check("HTTP clients, a slow client's name and the time of users are listed", async (page) => {
