@@ -3,7 +3,7 @@
 //! Every pass over the keys is made in steps, so a command on many does not stall its shard.
 
 use velodrome_collections::steps;
-use velodrome_commands::{EachKey, ErrorKind, Failure, ZeroCopyValue};
+use velodrome_commands::{EachKey, Failure, ZeroCopyValue};
 use velodrome_ids::{ShardId, Slot};
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::command::Keys;
@@ -94,10 +94,7 @@ pub(super) async fn write_values(
     let mut unwritten = Vec::with_capacity(found.len());
     for (at, Values { indices, bytes, .. }) in (0..).zip(&found) {
         steps::pause_if_long(keys.len()).await;
-        // A key that a cluster cannot serve fails alone.
-        failure_of(bytes)
-            .filter(|it| indices.len() > 1 || is_about_request(it))
-            .map_or(Ok(()), Err)?;
+        failure_of(bytes).map_or(Ok(()), Err)?;
         indices.iter().for_each(|index| piece_of[*index as usize] = at);
         unwritten.push(Encoded(bytes).elements());
     }
@@ -105,10 +102,9 @@ pub(super) async fn write_values(
     out.bytes().reserve(found.iter().map(|it| it.bytes.len()).sum());
     let mut large_values = Vec::new();
     let write = |at: u32| {
-        let Values { indices, bytes, value } = &found[at as usize];
+        let Values { indices, value, .. } = &found[at as usize];
         let elements = &mut unwritten[at as usize];
         out.encoded(match indices.len() {
-            1 if Encoded(bytes).is_error() => bytes,
             // It may be only the header of a large value.
             1 => elements.rest,
             _ => elements.next().map_or(b"$-1\r\n", |element| element.0),
@@ -119,14 +115,9 @@ pub(super) async fn write_values(
     Ok(large_values)
 }
 
-/// Whether an error would be the same for any key.
-fn is_about_request(failure: &Failure) -> bool {
-    matches!(ErrorKind::of(failure.as_bytes()), ErrorKind::Invalid | ErrorKind::OverBudget)
-}
-
 /// Deals keys to their shards, in pieces that take about equally long.
 async fn deal(attempt: &mut Attempt, keys: Keys<'_>, mode: Mode) -> Vec<Piece> {
-    // In a cluster, one key may be refused while others are served.
+    // In a cluster, each operation is checked against the primary of one slot.
     let keys_max = if attempt.rounds.view().is_replicated { 1 } else { KEYS_PER_OP_MAX };
     let mut pieces: Vec<Piece> = Vec::new();
     let mut shards = vec![Dealt::default(); attempt.rounds.view().routes.end().index()];

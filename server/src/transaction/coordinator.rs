@@ -331,6 +331,10 @@ impl Coordinator {
             attempt.rounds.lock().await;
         }
         let (reply, waiting) = run_commands(attempt, job, script).await;
+        // Without locks, a key that has moved fails its operation instead of the attempt.
+        if !attempt.rounds.is_isolated() && job.reads_independent_keys() {
+            attempt.retry_if_unserved(std::slice::from_ref(&reply.bytes)).await;
+        }
         if !attempt.serving.keys.is_empty() {
             Box::pin(attempt.serve_blocked()).await;
         }

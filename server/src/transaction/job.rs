@@ -174,6 +174,12 @@ impl Job {
         })
     }
 
+    /// Whether it is such a command, and only reads.
+    pub(crate) fn reads_independent_keys(&self) -> bool {
+        self.spec().is_some_and(|spec| spec.flags.contains(flags::READONLY))
+            && self.has_independent_keys()
+    }
+
     /// Whether its connection's next commands do not wait for it, so that it must not restart.
     pub(crate) fn keeps_position(&self) -> bool {
         matches!(&self.work, Work::Exec { queued, .. } if queued.keeps_position)
