@@ -23,6 +23,7 @@ use velodrome_transactions::Reply;
 
 use crate::limits::{BATCH_CAPACITY_KEPT_BYTES, LARGE_BATCH_BYTES_MIN};
 use crate::mail::client::{Client, Introduction};
+use crate::mail::deferred::DeferredReply;
 use crate::mail::distributed::{CommitRequest, LockShards, Read, RemoteStep, Veto};
 use crate::mail::groups::GroupSet;
 use crate::mail::listener_kind::ListenerKind;
@@ -356,6 +357,9 @@ pub(crate) enum Message {
     /// The reply to a forwarded request, if it is too long to copy into the batch.
     #[serde(skip)]
     LongReply { conn: ConnId, reply_index: u32, reply: Reply, charge: Box<Charge> },
+    /// A reply that has its acknowledgements, for its [`DeferredReply::sender`].
+    #[serde(skip)]
+    DecidedReply(Box<DeferredReply>),
     /// For shard 0: the sender's subscriptions have changed. The reply leaves once other nodes know.
     #[serde(skip)]
     SubscriptionsChanged { changes: Vec<CountChange>, reply: Option<(Ticket, Vec<u8>)> },
@@ -512,6 +516,7 @@ impl Message {
                 | Self::Receipt(_)
                 | Self::Invalidate(_)
                 | Self::Records(_)
+                | Self::DecidedReply(_)
                 | Self::Adopt { .. }
                 | Self::MemoryRequest
                 | Self::QueuedScript(_)

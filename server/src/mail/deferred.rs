@@ -29,6 +29,8 @@ pub(crate) struct DeferredReplies {
 pub(crate) struct DeferredReply {
     /// Address of the requesting shard.
     pub(crate) to: ShardId,
+    /// The shard that must send it. Its link carries the request's records, which the reply must not overtake.
+    pub(crate) sender: Option<ShardId>,
     pub(crate) ticket: Ticket,
     pub(crate) proto: Proto,
     pub(crate) bytes: SmallVec<u8, 16>,
@@ -70,6 +72,7 @@ impl DeferredReply {
     pub(crate) fn new(to: ShardId, request: &Request) -> Self {
         Self {
             to,
+            sender: None,
             ticket: request.ticket,
             proto: request.caller.proto,
             bytes: SmallVec::new(),

@@ -53,6 +53,7 @@ macro_rules! never_sent {
             | Message::Claim { .. }
             | Message::Release { .. }
             | Message::LongReply { .. }
+            | Message::DecidedReply(_)
             | Message::SubscriptionsChanged { .. }
             | Message::MessagesLost { .. }
             | Message::Published { .. }

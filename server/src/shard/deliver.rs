@@ -505,6 +505,7 @@ impl Shard {
                 self.take_long_reply(conn, reply_index, reply, wire);
                 drop(charge);
             }
+            Message::DecidedReply(reply) => self.env.send_deferred(*reply),
             Message::Accesses(words) => self.store.repeat_accesses(&words),
             Message::Fsync { core, id } => self.store.fsync_for(&mut self.env, from, (core, id)),
             Message::Read(read) => self.serve_read(from, read, wire),

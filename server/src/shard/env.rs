@@ -158,6 +158,9 @@ impl Env {
     /// Sends a reply whose wait is over, or its error if the outcome is uncertain.
     #[inline]
     pub(crate) fn send_deferred(&mut self, reply: DeferredReply) {
+        if let Some(sender) = reply.sender.filter(|it| *it != self.id) {
+            return self.send(sender, Message::DecidedReply(Box::new(reply)));
+        }
         let DeferredReply { to, ticket, proto, bytes, tail, values, .. } = reply;
         if reply.uncertain {
             return self.answer(to, ticket, proto, |out| out.error(reply.uncertain_error));

@@ -249,7 +249,8 @@ impl Shard {
             for (core, address) in peer.addresses.iter().enumerate() {
                 let Some(batch) = self.env.mail.outbox.get_mut(address) else { break };
                 may_wait = may_wait && batch.has_only_requests();
-                // Without the shared log, a deferred reply may leave from another shard.
+                // Without the shared log, a reply that was deferred before its records were made may
+                // leave from another shard.
                 let is_due = |it: &Records| {
                     !batch.is_empty()
                         || !self.store.replication().has_one_order() && !it.has_only_timings()

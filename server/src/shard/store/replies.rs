@@ -146,6 +146,11 @@ impl Store {
         if prerequisites.only_reads && prerequisites.durability.is_none() {
             reply.uncertain_error = UNCONFIRMED_READ;
         }
+        if reply.ticket.part().is_none()
+            && env.mail.records.unsent(reply.to).is_some_and(|it| !it.has_only_timings())
+        {
+            reply.sender = Some(env.id);
+        }
         let stored = (self.id, &mut self.deferred_replies);
         self.replication.reply_when(env, (prerequisites, caller), reply, stored);
     }

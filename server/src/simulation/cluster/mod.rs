@@ -629,7 +629,8 @@ impl<A: Actor> SimCluster<A> {
                         .wire;
                 while in_flight.front().is_some_and(|(at_ms, _)| *at_ms <= self.now_ms) {
                     let (_, bytes) = in_flight.pop_front().expect("it exists");
-                    if wire.is_reading(conn) {
+                    // An empty entry only delays those behind it.
+                    if wire.is_reading(conn) && !bytes.is_empty() {
                         let bytes = Chunk::copied(&bytes);
                         wire.events.push_back(WireEvent::Received { conn, bytes });
                     }

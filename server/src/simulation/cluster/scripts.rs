@@ -5,6 +5,7 @@ use velodrome_scripts::sha1_of;
 use super::{HistoryClient, SimCluster};
 use crate::limits::CHUNK_BYTES;
 use crate::shard::host::NO_SCRIPT;
+use crate::simulation::node::Siblings;
 use crate::simulation::seeds::each_seed;
 
 /// Three nodes with one primary, or four or five with many.
@@ -66,4 +67,36 @@ fn script_kill_reaches_the_node_that_runs_the_script() {
         assert!(sim.replies(client).contains("killed"));
         assert!(sim.request(operator, "SCRIPT KILL").starts_with("-NOTBUSY"));
     });
+}
+
+/// Each shard has its own links, and any shard of the primary may receive the replicas' acknowledgements.
+#[test]
+fn the_calls_of_a_forwarded_script_are_counted_before_it_replies() {
+    each_seed("counted calls", 2, |seed| {
+        let mut sim =
+            SimCluster::<HistoryClient>::with_size(seed, false, CHUNK_BYTES, 4..=4, 2..=2);
+        sim.has_separate_logs = false;
+        sim.run_until("cluster formation", SimCluster::is_fully_replicated);
+        (sim.delay_ms_max, sim.siblings) = (1, Siblings::Idle);
+        sim.advance_time(1_000);
+        let client = sim.connect_to(0);
+        for calls in 1..=20 {
+            let script = format!("EVAL \"return redis.call('INCR', KEYS[1])\" 1 key:{calls}");
+            sim.send(client, &format!("{script}\nINFO commandstats"));
+            stall_links_to(&mut sim, (0, calls % 2), 50);
+            let replies = sim.replies(client);
+            assert!(replies.contains(&format!("cmdstat_incr:calls={calls},")), "{replies}");
+        }
+    });
+}
+
+/// Runs for `ms`, during which one shard of a node receives nothing over its links.
+fn stall_links_to(sim: &mut SimCluster<HistoryClient>, (at, shard): (usize, usize), ms: u64) {
+    let member = sim.nodes[at].as_ref().expect("it runs").member;
+    let end_ms = sim.now_ms + ms;
+    let ends = sim.links.iter_mut().flat_map(|link| &mut link.ends);
+    for end in ends.filter(|it| (it.member, it.shard) == (member, shard)) {
+        end.in_flight.push_back((end_ms, Vec::new()));
+    }
+    sim.advance_time(ms);
 }
