@@ -24,6 +24,7 @@
 //! | `probes` | measures the network paths to the other nodes |
 //! | `links` | opens connections for the shards |
 //! | `port`, `peer`, `message`, `handshake` | RPC between control threads |
+//! | `rejections` | limits the warnings about rejected nodes |
 //! | `reach`, `relay` | connect to a node that is unreachable at its last address |
 //! | `operate`, `capacity`, `catch_up` | execute administrative operations |
 //! | `settings` | changes cluster-wide settings, and compares those of the nodes |
@@ -78,6 +79,7 @@ mod raft_log;
 mod reach;
 mod recovery;
 pub mod registry;
+mod rejections;
 mod relay;
 #[cfg(test)]
 mod released;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::io::BufReader;
 use tokio::sync::{Mutex, OwnedSemaphorePermit as Permit, Semaphore};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use velodrome_ring::NodeId;
 use velodrome_tls::peers;
 
@@ -16,6 +16,7 @@ use super::participate::Event;
 use super::peer::configure_socket;
 use super::platform::{Listener, PeerStream, Socket};
 use super::raft::types::{Rpc, VoteResponse};
+use super::rejections::Rejections;
 use super::vitals::is_raft_hung;
 use super::{calls, links, recovery, relay, settings};
 use crate::event::ControlRequest;
@@ -32,11 +33,12 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Accepts connections until the task is cancelled.
 pub(crate) async fn serve(local: Arc<LocalNode>, mut listener: Box<dyn Listener>) {
     let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let rejections = Arc::new(Rejections::default());
     loop {
         match listener.accept().await {
             Ok(stream) => {
                 let Ok(permit) = connections.clone().try_acquire_owned() else { continue };
-                tokio::spawn(handle_connection(local.clone(), stream, permit));
+                tokio::spawn(handle_connection(local.clone(), rejections.clone(), stream, permit));
             }
             Err(error) => {
                 tracing::warn!(%error, "could not accept a connection on the peer port");
@@ -46,8 +48,14 @@ pub(crate) async fn serve(local: Arc<LocalNode>, mut listener: Box<dyn Listener>
     }
 }
 
-async fn handle_connection(local: Arc<LocalNode>, mut stream: Box<dyn Socket>, _permit: Permit) {
-    let from = stream.peer_address().map_or_else(|_| "?".to_owned(), |from| from.to_string());
+async fn handle_connection(
+    local: Arc<LocalNode>,
+    rejections: Arc<Rejections>,
+    mut stream: Box<dyn Socket>,
+    _permit: Permit,
+) {
+    let address = stream.peer_address().ok();
+    let from = address.map_or_else(|| "?".to_owned(), |it| it.to_string());
     if timeout(HANDSHAKE_TIMEOUT, stream.peek_byte()).await == Ok(Some(relay::MARK)) {
         if let Err(error) = relay::serve(&local, stream).await {
             tracing::debug!(from, %error, "relay failed");
@@ -72,7 +80,10 @@ async fn handle_connection(local: Arc<LocalNode>, mut stream: Box<dyn Socket>, _
         Ok(Ok((stream, Hello { purpose: Purpose::Link { number, from, .. }, .. }))) => {
             links::pass_to_shard(&local, from, number, stream);
         }
-        Ok(Err(error)) if error.is_permanent() => {
+        Ok(Err(error))
+            if error.is_permanent()
+                && rejections.admit(address.map(|it| it.ip()), &error, Instant::now()) =>
+        {
             tracing::warn!("rejected a node at {from}: {error}");
         }
         Ok(Err(error)) => tracing::debug!(from, refusal = %error, "handshake failed"),
