@@ -2,8 +2,10 @@
 //!
 //! Every pass over the keys is made in steps, so a command on many does not stall its shard.
 
+use std::collections::BTreeSet;
+
 use velodrome_collections::steps;
-use velodrome_commands::{EachKey, Failure, ZeroCopyValue};
+use velodrome_commands::{EachKey, ErrorKind, Failure, ZeroCopyValue};
 use velodrome_ids::{ShardId, Slot};
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::command::Keys;
@@ -11,7 +13,7 @@ use velodrome_protocol::resp::{Encoded, Encoder};
 use velodrome_transactions::Mode;
 
 use crate::limits::KEYS_PER_OP_MAX;
-use crate::mail::step::OpResult;
+use crate::mail::step::{Abort, OpResult};
 use crate::transaction::attempt::{Attempt, failure_of};
 
 /// The longest name of a piece's command.
@@ -41,6 +43,16 @@ struct Values {
     value: Option<ZeroCopyValue>,
 }
 
+/// What is left of a write without locks, some of whose keys had moved. Its next attempt must not
+/// repeat the rest.
+#[derive(Debug)]
+pub(super) struct Remainder {
+    /// The indices of the keys that are not written yet.
+    indices: BTreeSet<u32>,
+    /// The count for the others.
+    sum: i64,
+}
+
 /// Does the same to each key, and returns the sum of the shards' counts.
 pub(super) async fn for_each(
     attempt: &mut Attempt,
@@ -51,16 +63,22 @@ pub(super) async fn for_each(
         attempt.rounds.view().pair_limits.check(keys)?;
     }
     let writes = matches!(action, EachKey::Delete | EachKey::Set(_));
-    for piece in deal(attempt, keys, Mode::of(writes)).await {
+    let mut pieces = deal(attempt, keys, Mode::of(writes)).await;
+    let mut sum = 0;
+    if let Some(remainder) = &attempt.exchange.get().remainder {
+        pieces.retain(|piece| piece.indices.iter().any(|it| remainder.indices.contains(it)));
+        sum = remainder.sum;
+    }
+    for piece in &pieces {
         steps::pause_if_long(keys.len()).await;
         match action {
-            EachKey::Delete => add_keys(attempt, b"DEL", &piece, keys),
-            EachKey::Exists => add_keys(attempt, b"EXISTS", &piece, keys),
-            EachKey::Touch => add_keys(attempt, b"TOUCH", &piece, keys),
+            EachKey::Delete => add_keys(attempt, b"DEL", piece, keys),
+            EachKey::Exists => add_keys(attempt, b"EXISTS", piece, keys),
+            EachKey::Touch => add_keys(attempt, b"TOUCH", piece, keys),
             EachKey::Probe => {
                 // It belongs to a write, so the client does not cache what it finds.
                 let tracks = std::mem::take(&mut attempt.origin.caller.tracks);
-                add_keys(attempt, b"TOUCH", &piece, keys);
+                add_keys(attempt, b"TOUCH", piece, keys);
                 attempt.origin.caller.tracks = tracks;
             }
             EachKey::Set(expiry) => {
@@ -68,17 +86,31 @@ pub(super) async fn for_each(
                 let time = time.map(|time| time.to_string()).unwrap_or_default();
                 let options = [word.as_bytes(), time.as_bytes()];
                 let options: Vec<_> = options.into_iter().filter(|it| !it.is_empty()).collect();
-                add_pairs(attempt, &piece, keys, &options);
+                add_pairs(attempt, piece, keys, &options);
             }
         }
     }
-    let mut sum = 0;
-    for index in 0..attempt.run_round().await {
+    attempt.run_round().await;
+    let may_retry = writes && !attempt.rounds.is_isolated();
+    let mut moved = BTreeSet::new();
+    for (index, piece) in pieces.iter().enumerate() {
         let bytes = attempt.take_reply(index).bytes;
-        failure_of(&bytes).map_or(Ok(()), Err)?;
-        sum += Encoded(&bytes).integer();
+        match failure_of(&bytes) {
+            None => sum += Encoded(&bytes).integer(),
+            Some(failure) if may_retry && ErrorKind::of(failure.as_bytes()).is_retryable() => {
+                moved.insert(piece.place.1);
+            }
+            Some(failure) => return Err(failure),
+        }
     }
-    Ok(sum)
+    if moved.is_empty() {
+        return Ok(sum);
+    }
+    // Whole slots are repeated, so that the writes to one key keep their order.
+    pieces.retain(|piece| moved.contains(&piece.place.1));
+    let indices = pieces.into_iter().flat_map(|piece| piece.indices).collect();
+    attempt.exchange.get().remainder = Some(Box::new(Remainder { indices, sum }));
+    attempt.exchange.abort(Abort::Unserved).await
 }
 
 /// Writes the reply to `MGET`. Returns the values that are sent in place, each with its offset.

@@ -32,6 +32,7 @@ use crate::mail::groups::GroupSet;
 use crate::mail::routes::Routes;
 use crate::mail::step::{Abort, DbKey, Ending, OpResult, Parked, StepResults, TransactionStep};
 use crate::pubsub::events::Event;
+use crate::transaction::bulk::Remainder;
 use crate::transaction::busy::BusyGuard;
 use crate::transaction::job::Resolution;
 use crate::transaction::reply_size::ReplySize;
@@ -245,6 +246,7 @@ pub(crate) struct Exchange {
     pub(crate) has_untracked_keys: bool,
     /// The slots whose hits and misses a read without locks has counted before it failed.
     pub(super) counted_slots: BTreeSet<Slot>,
+    pub(super) remainder: Option<Box<Remainder>>,
     /// When the current round ends without the results that are missing.
     pub(super) round_until_ms: Option<u64>,
     /// The operations that then get an empty reply. Without any, the attempt is aborted.
@@ -295,6 +297,7 @@ impl Exchange {
             delayed_since_ms: None,
             has_untracked_keys: false,
             counted_slots: BTreeSet::new(),
+            remainder: None,
             round_until_ms: None,
             optional_parts: Vec::new(),
             has_inquired: false,

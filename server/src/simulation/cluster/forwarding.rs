@@ -3,7 +3,9 @@
 use velodrome_ids::{ShardId, Slot};
 use velodrome_net::{Chunk, Event as WireEvent};
 use velodrome_protocol::resp::ArgumentBuffer;
+use velodrome_ring::cluster::Change;
 
+use super::validated_reads::three_nodes;
 use super::{HistoryClient, SimCluster};
 use crate::cluster::links::write_frame;
 use crate::limits::{CHUNK_BYTES, LINK_CORK_BYTES_MAX};
@@ -223,4 +225,41 @@ fn command_of_a_newer_release_gets_an_error_and_keeps_the_link_open() {
     assert!(!turn.wire.has_hung_up(conn));
     let sent = turn.wire.take(conn, usize::MAX);
     assert!(String::from_utf8_lossy(&sent).contains("-ERR this command involves a node"));
+}
+
+/// These commands take no locks across nodes. `@n` is a key of node n, and the clients are on node 0.
+#[test]
+fn commands_at_level_one_wait_for_the_routes_of_a_key_that_has_moved() {
+    let cases = [
+        ("MGET @0 @1 @2", "*3 $3 old $3 old $3 old"),
+        ("EXISTS @0 @1 @2", ":3"),
+        ("TOUCH @0 @1 @2", ":3"),
+        ("LCS @0 @1", "$3 old"),
+        ("JSON.MGET {@0}none {@1}none $", "*2 $-1 $-1"),
+        ("XREAD STREAMS {@0}none {@1}none 0 0", "*-1"),
+        ("WATCH @0 @1 @2", "+OK"),
+        ("WATCH @1", "+OK"),
+        ("MSET {@0}set a {@1}set b\nMGET {@0}set {@1}set", "+OK *2 $1 a $1 b"),
+        ("DEL {@0}deleted {@1}deleted {@2}deleted", ":3"),
+    ];
+    each_seed("old routes", 2, |seed| {
+        let (mut sim, named) = three_nodes(seed);
+        let clients = cases.map(|_| sim.connect_to(0));
+        let fixtures = named("MSET {@0}deleted a {@1}deleted b {@2}deleted c");
+        assert_eq!(sim.request(clients[0], &fixtures), "+OK");
+        for client in clients {
+            assert_eq!(sim.request(client, "CLIENT CONSISTENCY ONE"), "+OK");
+        }
+        let member = sim.nodes[1].as_ref().expect("it runs").member;
+        sim.commit(Change::Yield { member, is_yielding: true });
+        // Node 0 learns of the handover a second after the requests have begun.
+        let updates = &mut sim.nodes[0].as_mut().expect("it runs").cluster_updates;
+        updates.back_mut().expect("it has just been committed").0 = sim.now_ms + 4_000;
+        sim.advance_time(3_000);
+        assert_ne!(sim.primary_of(&named("@1")), 1);
+        for (client, (requests, _)) in clients.into_iter().zip(cases) {
+            sim.send(client, &named(requests));
+        }
+        assert_eq!(clients.map(|client| sim.replies(client)), cases.map(|(_, replies)| replies));
+    });
 }

@@ -17,7 +17,7 @@ const RACES: [(Bug, Race); 4] = [
 ];
 
 /// Three nodes, and a function that replaces `@n` with a key of node n. All three keys are `old`.
-fn three_nodes(seed: u64) -> (SimCluster<HistoryClient>, impl Fn(&str) -> String) {
+pub(super) fn three_nodes(seed: u64) -> (SimCluster<HistoryClient>, impl Fn(&str) -> String) {
     let mut sim = SimCluster::<HistoryClient>::with_size(seed, false, CHUNK_BYTES, 3..=3, 1..=2);
     sim.has_separate_logs = false;
     sim.run_until("cluster formation", SimCluster::is_fully_replicated);
@@ -118,34 +118,4 @@ fn planted_bugs_are_found() {
         PLANTED.set(None);
         assert!(found.is_some(), "no seed has found {bug:?}");
     }
-}
-
-#[test]
-fn a_read_at_level_one_waits_for_the_routes_of_a_key_that_has_moved() {
-    let reads = [
-        ("MGET @0 @1 @2", "*3 $3 old $3 old $3 old"),
-        ("EXISTS @0 @1 @2", ":3"),
-        ("TOUCH @0 @1 @2", ":3"),
-        ("LCS @0 @1", "$3 old"),
-        ("JSON.MGET {@0}none {@1}none $", "*2 $-1 $-1"),
-        ("XREAD STREAMS {@0}none {@1}none 0 0", "*-1"),
-    ];
-    each_seed("reads with old routes", 2, |seed| {
-        let (mut sim, named) = three_nodes(seed);
-        let readers = reads.map(|_| sim.connect_to(0));
-        for reader in readers {
-            assert_eq!(sim.request(reader, "CLIENT CONSISTENCY ONE"), "+OK");
-        }
-        let member = sim.nodes[1].as_ref().expect("it runs").member;
-        sim.commit(Change::Yield { member, is_yielding: true });
-        // Node 0 learns of the handover a second after the reads have begun.
-        let updates = &mut sim.nodes[0].as_mut().expect("it runs").cluster_updates;
-        updates.back_mut().expect("it has just been committed").0 = sim.now_ms + 4_000;
-        sim.advance_time(3_000);
-        assert_ne!(sim.primary_of(&named("@1")), 1);
-        for (reader, (read, _)) in readers.into_iter().zip(reads) {
-            sim.send(reader, &named(read));
-        }
-        assert_eq!(readers.map(|reader| sim.replies(reader)), reads.map(|(_, reply)| reply));
-    });
 }
