@@ -15,6 +15,7 @@ use velodrome_transactions::Mode;
 use crate::limits::KEYS_PER_OP_MAX;
 use crate::mail::step::{Abort, OpResult};
 use crate::transaction::attempt::{Attempt, failure_of};
+use crate::transaction::exchange::Remainder;
 
 /// The longest name of a piece's command.
 const NAME_LEN_MAX: usize = "EXISTS".len();
@@ -41,16 +42,6 @@ struct Values {
     indices: Vec<u32>,
     bytes: Vec<u8>,
     value: Option<ZeroCopyValue>,
-}
-
-/// What is left of a write without locks, some of whose keys had moved. Its next attempt must not
-/// repeat the rest.
-#[derive(Debug)]
-pub(super) struct Remainder {
-    /// The indices of the keys that are not written yet.
-    indices: BTreeSet<u32>,
-    /// The count for the others.
-    sum: i64,
 }
 
 /// Does the same to each key, and returns the sum of the shards' counts.

@@ -32,7 +32,6 @@ use crate::mail::groups::GroupSet;
 use crate::mail::routes::Routes;
 use crate::mail::step::{Abort, DbKey, Ending, OpResult, Parked, StepResults, TransactionStep};
 use crate::pubsub::events::Event;
-use crate::transaction::bulk::Remainder;
 use crate::transaction::busy::BusyGuard;
 use crate::transaction::job::Resolution;
 use crate::transaction::reply_size::ReplySize;
@@ -208,6 +207,16 @@ impl ParticipantStatus {
     pub(super) fn fills_entry(&self) -> bool {
         self.has_changes || self.has_written()
     }
+}
+
+/// What is left of a write without locks, some of whose keys had moved. Its next attempt must not
+/// repeat the rest.
+#[derive(Debug)]
+pub(super) struct Remainder {
+    /// The indices of the keys that are not written yet.
+    pub(super) indices: BTreeSet<u32>,
+    /// The count for the others.
+    pub(super) sum: i64,
 }
 
 /// The state that a transaction's future shares with the event loop.
