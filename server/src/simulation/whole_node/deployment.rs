@@ -71,6 +71,8 @@ pub(super) struct Deployment {
     pub(super) clients: Vec<Client>,
     pub(super) history: History,
     pub(super) losses: Losses,
+    /// The names that the operator has asked to forget while no node of that name ran.
+    pub(super) given_up: BTreeSet<String>,
     /// When the latest process was started.
     pub(super) started_at: Duration,
     /// Each state that a shard has routed by, under its cluster id and revision.
@@ -88,6 +90,7 @@ impl Deployment {
             clients: Vec::new(),
             history: History::default(),
             losses: Losses::default(),
+            given_up: BTreeSet::new(),
             states: BTreeMap::new(),
             fork: None,
             started_at: Duration::ZERO,
@@ -264,12 +267,14 @@ impl Deployment {
         }
     }
 
-    /// The machines of the nodes that a new state has removed while they were down, and not leaving.
+    /// The machines of the nodes that a new state has removed without a leave. Each was down, or was
+    /// started again only after the request to forget it.
     fn forgotten_in(&self, cluster: &Cluster) -> Vec<usize> {
         let mut earlier = self.states.range((cluster.id, 0)..(cluster.id, cluster.revision));
         let Some((_, before)) = earlier.next_back() else { return Vec::new() };
         let removed = before.nodes.iter().filter(|(node, _)| !cluster.nodes.contains_key(node));
-        let forgotten = removed.map(|(_, it)| it).filter(|it| it.is_down && !it.is_leaving);
+        let was_stopped = |it: &NodeState| it.is_down || self.given_up.contains(&it.info.name);
+        let forgotten = removed.map(|(_, it)| it).filter(|it| was_stopped(it) && !it.is_leaving);
         let machine_of = |node: &NodeState| {
             let has_address =
                 |it: &Machine| node.info.peer_address.ends_with(&format!(":{}", it.port));

@@ -5,6 +5,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
+use velodrome_control::Operation;
 use velodrome_control::platform::Bug;
 use velodrome_control::simulation::World;
 
@@ -222,7 +223,12 @@ impl Scenario<'_> {
             operations::draw(&self.world, target, format!("made{}", self.submitted.len()));
         tracing::warn!(now = ?self.world.now(), "{operation:?} at {}", self.deployment.machines[at].port);
         self.coverage.operations.extend(self.faults.iter().map(|it| (kind_of(&operation), *it)));
-        self.submitted.extend(Submitted::new(node, operation));
+        self.submitted.extend(Submitted::new(node, operation.clone()));
+        if let Operation::Forget { node } = operation
+            && self.deployment.running().all(|it| it.name() != node)
+        {
+            self.deployment.given_up.insert(node);
+        }
     }
 
     fn start_stopped_node(&mut self) {
