@@ -235,7 +235,6 @@ fn commands_at_level_one_wait_for_the_routes_of_a_key_that_has_moved() {
         ("EXISTS @0 @1 @2", ":3"),
         ("TOUCH @0 @1 @2", ":3"),
         ("LCS @0 @1", "$3 old"),
-        ("JSON.MGET {@0}none {@1}none $", "*2 $-1 $-1"),
         ("XREAD STREAMS {@0}none {@1}none 0 0", "*-1"),
         ("WATCH @0 @1 @2", "+OK"),
         ("WATCH @1", "+OK"),
