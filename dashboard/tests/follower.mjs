@@ -325,10 +325,22 @@ await check(
     await page.request.get(`${url}/serving`);
     const { respPort } = await (await page.request.get(`${url}/node`)).json();
     const client = connect(respPort, "127.0.0.1");
-    client.write("PING\r\n");
+    client.write("HELLO 3\r\nCLIENT SETINFO LIB-NAME ioredis\r\nCLIENT MAINT_NOTIFICATIONS ON\r\n");
     await once(client, "data");
+    // The state takes up to 3 s to reach the page. The node waits 3 s more for a client that does not move, and
+    // whose request keeps arriving.
+    client.on("error", () => {}).write("*2\r\n$4\r\nECHO\r\n$100000\r\n");
+    const trickle = setInterval(() => client.write("x"), 50);
+    client.on("close", () => clearInterval(trickle));
+    // A locator polls, and could miss a state that lasts for one refresh.
+    await page.evaluate(() => {
+      const isDraining = (line) => /^node-1\s*draining/.test(line.textContent);
+      new MutationObserver(() => {
+        window.wasDraining ||= [...document.querySelectorAll("tr")].some(isDraining);
+      }).observe(document.body, { childList: true, subtree: true });
+    });
     process.kill(Number(process.argv[3]), "SIGTERM");
-    await row(page, /^node-1 draining/);
+    await page.waitForFunction(() => window.wasDraining);
     client.destroy();
     await see(page, /The primary is node-[23]\./);
   },

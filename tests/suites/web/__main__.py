@@ -118,7 +118,8 @@ def the_dashboard_shows_a_cluster(velodrome):
 
 def the_dashboard_is_right_through_a_follower(velodrome):
     require_browser()
-    with Cluster(velodrome, flags=lambda _: ["--max-memory=64mb"], http=True) as cluster:
+    flags = ["--max-memory=64mb", "--moving-address=127.0.0.1"]
+    with Cluster(velodrome, flags=lambda _: flags, http=True) as cluster:
         run_browser_test("follower", cluster[1].http_url, str(cluster[0].process.pid))
 
 
