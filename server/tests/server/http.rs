@@ -415,6 +415,7 @@ fn a_cluster_node_without_persistence_keeps_named_snapshots_in_its_data_director
     let http = HttpNode::start(&[
         &format!("--peers=127.0.0.1:{peer_port}"),
         &format!("--peer-port={peer_port}"),
+        "--cluster-port=0",
         &format!("--data-dir={}", dir.path().display()),
     ]);
     eventually("the node is ready", || http.status("GET", "/ready", &[]) == 200);
